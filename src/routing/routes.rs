@@ -11,13 +11,13 @@ use super::route::Route;
 use super::row::{Row, ValueSource};
 use crate::config::MatchConfig;
 
-/// A column is indexed only if it has this many conditions. Testing fewer is cheaper than a lookup.
+/// A column is indexed only if the routes have at least this many conditions on it. Testing fewer is cheaper than a lookup.
 const MIN_CONDITIONS_TO_INDEX: usize = 4;
 
 /// With regular expressions, the index caches the values that occur in rows. It is cleared when it has this many.
 const MAX_CACHED_VALUES: usize = 4096;
 
-/// A longer value is not cached, and is tested against all routes.
+/// The length of the longest column value that the index caches. A row with a longer one is tested against all routes.
 const MAX_CACHED_VALUE_BYTES: usize = 256;
 
 /// The routes for the rows of one shape.
@@ -44,7 +44,7 @@ impl Routes {
                 return find_first_match(candidates, row, Some(column));
             }
         }
-        find_first_match(all.iter(), row, None)
+        find_first_match(all.iter(), row, /* checked_column */ None)
     }
 }
 
@@ -71,7 +71,8 @@ struct CandidateIndex {
     /// Reads that column from a row.
     source: ValueSource,
     by_value: HashMap<Box<[u8]>, Box<[usize]>>,
-    /// The routes without a condition on the column. They are the candidates for NULL, and for a value that no route accepts.
+    /// The routes without a condition on the column. They are the only candidates if the value is NULL, or if no condition on
+    /// the column accepts it.
     unconditional_routes: Box<[usize]>,
     /// Whether a condition on the column is a regular expression. If so, the accepted values cannot be listed in advance, and
     /// each value is added to `by_value` when it first occurs.
@@ -108,13 +109,15 @@ impl CandidateIndex {
             }
         }
 
+        // No condition accepts NULL, so its candidates are exactly the routes without a condition on the column.
         let unconditional_routes = candidates_for_value(routes, column, None);
         Some(Self { column, source: source.clone(), by_value, unconditional_routes, has_regex })
     }
 
     /// Returns the candidates for `row`. Returns `None` if the index cannot tell, so that all routes must be tested.
     fn candidates_for_row(&mut self, routes: &[Route], row: &Row<'_>) -> Option<&[usize]> {
-        // An unreadable value is an error only if a route needs it, which testing all routes will show.
+        // The value may be unreadable, as when it was discarded for its size. That is no error if an earlier route matches
+        // without it, so the error is dropped here, and the caller tests all routes in order.
         let nullable_value = row.text(&self.source).ok()?;
         let Some(value) = nullable_value else { return Some(&self.unconditional_routes) };
 

@@ -9,7 +9,10 @@
 //! | [`Row::text`] | Also trims a `char(n)`, spells out a boolean, and writes pairs as JSON | Conditions and ordering keys |
 //! | [`Row::message_bytes`] | Also decodes a `bytea`, and writes a `timestamptz` in ISO 8601 | Messages |
 //!
-//! A column of *pairs* holds names with binary values, as in a Cassandra map.
+//! A column of *pairs* holds a list of names with binary values, such as message headers from a Cassandra map.
+//!
+//! A *template* is text with placeholders, such as `orders.${tenant}`. A placeholder can have *filters*, which transform its
+//! value, as in `${@commit_time|epoch_ms}`.
 
 use std::borrow::Cow;
 
@@ -134,8 +137,8 @@ impl ValueSource {
         if let Self::JsonMember(index, _) = self { Some(*index) } else { self.column_index() }
     }
 
-    /// Disables the conversions that depend on the column's type, because a payload is sent unchanged. Only a `bytea` is
-    /// still decoded.
+    /// Returns a source that reads the column without the formatting for its type, such as trimming a `char(n)`. This is for
+    /// the payload, which must be sent unchanged. A `bytea` is still decoded from hexadecimal.
     pub(super) fn into_opaque(self) -> Self {
         match self {
             Self::Column { index, type_oid } if type_oid != types::BYTEA => {
@@ -216,6 +219,7 @@ impl<'e> Row<'e> {
                 Timestamp::from_micros(self.transaction.commit_time_micros).to_string()
             }
             ValueSource::Xid => self.transaction.xid.to_string(),
+            // Filters always work on a value's message format, so both methods give the same result.
             ValueSource::Filtered(..) => return self.message_bytes(source),
         };
         Ok(Some(Cow::Owned(formatted.into_bytes())))
@@ -258,6 +262,7 @@ impl<'e> Row<'e> {
         let start = into.len();
         into.extend_from_slice(&text);
         for filter in filters {
+            // The filter rewrites `into[start..]` in place, and returns `None` if that is not valid input for it.
             if filter::apply(*filter, into, start).is_none() {
                 return Err(RoutingError::InvalidFilterInput(
                     self.source_name(source),
@@ -300,12 +305,14 @@ impl<'e> Row<'e> {
             }
             ValueSource::Null(role) => role.name().to_owned(),
             ValueSource::Filtered(source, _) => self.source_name(source),
-            // Constants and metadata are never NULL, and a missing column has its own error, which includes the name.
+            // The other sources need no name. Errors about a NULL never concern constants or metadata such as `@lsn`, and
+            // the error for a missing column already includes its name.
             _ => String::new(),
         }
     }
 
-    /// Decodes the column of pairs at `index`. A NULL gives an empty list.
+    /// Decodes the column of pairs at `index`. A NULL gives an empty list. Such columns hold message headers, so malformed
+    /// pairs are reported as invalid headers.
     pub(super) fn pairs(&self, index: usize) -> Result<Vec<pairs::Pair<'e>>, RoutingError> {
         let Some(bytes) = self.raw_column(index)? else { return Ok(Vec::new()) };
         pairs::parse(bytes).ok_or_else(|| RoutingError::InvalidHeaders(self.column_name(index)))
@@ -316,7 +323,8 @@ impl<'e> Row<'e> {
         self.event.tuple.slice_ref(part)
     }
 
-    /// Fails if the source has found the row malformed. `index` is the column in which the source explains the defect.
+    /// Fails if the row was found malformed when it was read. The Cassandra backend appends a column for this, here at `index`,
+    /// which is NULL for a valid row, and otherwise explains the defect.
     pub(super) fn check_defect(&self, index: usize) -> Result<(), RoutingError> {
         match self.raw_column(index)? {
             Some(defect) => {
@@ -334,6 +342,7 @@ impl<'e> Row<'e> {
             Some(Value::Omitted(size)) => {
                 Err(RoutingError::TooLarge { column: self.column_name(index), size: *size })
             }
+            // `Unchanged` is a TOASTed value that an UPDATE left alone, which pgoutput does not send.
             Some(Value::Unchanged) | None => Err(RoutingError::NotSent(self.column_name(index))),
         }
     }
@@ -384,7 +393,8 @@ fn iso_8601(text: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the value of `${@table}`: `schema.table` without quotes, or the prefix of a logical message, which has no schema.
+/// Returns the value of `${@table}`, which is `schema.table` without quotes. For an event from `pg_logical_emit_message`, it is
+/// the message's prefix, which the shape stores as a table name with an empty schema.
 pub(super) fn table_name(shape: &Shape) -> String {
     match shape.schema.as_str() {
         "" => shape.table.clone(),

@@ -3,8 +3,9 @@
 //! A `Subjects` has the loaded versions of a schema, which may differ by topic. The *framing* says how a message carries
 //! the ID of its version: in a prefix of the encoded bytes, or in headers.
 //!
-//! A schema that has not been loaded from its registry is skipped. That serves the commands that only need destinations.
-//! A relay loads all schemas before it builds its router.
+//! A setting's `subjects` is `None` until its schema has been loaded, and nothing is validated or encoded until then. A
+//! command that only needs destinations can therefore route events without contacting a registry. A relay loads all schemas
+//! before it builds its router.
 
 use std::sync::Arc;
 
@@ -30,10 +31,13 @@ pub(super) struct AvroPartEncoder {
     config: AvroConfig,
     /// Whether the input is JSON from a Kafka Connect converter. Otherwise it is plain text.
     is_json: bool,
-    /// Whether JSON members that are null or empty arrays may be dropped if the schema has no field for them. Without Avro,
-    /// the route's `expand_payload` setting would have removed them.
+    /// Whether JSON members that are null or empty arrays may be dropped if the schema has no field for them.
+    ///
+    /// This follows the route's setting `expand_payload`, which parses a JSON payload into a structure and can remove such
+    /// members. With Avro, the removal is left to this encoder, because the schema may have fields for them.
     optional_members: OptionalMembers,
-    /// The index of the framing's first header in the route's list of header names, if the framing uses headers.
+    /// A message identifies each header by an index into its route's list of header names. If the framing uses headers, this
+    /// is the index of the first one.
     first_header: u8,
 }
 
@@ -44,6 +48,8 @@ impl RouteSchemas {
             let config = route.avro(part)?.clone();
             let first_header = header_names.len().try_into().unwrap_or(u8::MAX);
             if config.framing == Framing::ApicurioHeaders {
+                // Apicurio Registry's framing has two headers: the schema ID and the encoding. Apicurio has global IDs and
+                // content IDs, and the first header is named after the `id_type` in use.
                 header_names.extend(part.header_names(config.id_type).map(Box::from));
             }
 
@@ -81,7 +87,8 @@ impl AvroPartEncoder {
         let Some(bytes) = bytes.as_mut() else { return Ok(()) };
         let Some(subjects) = &self.config.subjects else { return Ok(()) };
 
-        // Try the topic's schema versions until one can encode the input.
+        // Try the topic's schema versions until one can encode the input. Depending on the framing, a version's ID is in its
+        // `prefix`, with which the output starts, or in its `headers`, which are the values of the framing's headers.
         let selected = subjects.try_versions(topic_name(destination), |version| {
             let encoded = version.avro().map(|schema| {
                 if self.is_json {
@@ -96,6 +103,7 @@ impl AvroPartEncoder {
             RoutingError::Schema(self.config.part.name(), "Avro schema", rejection.into())
         })?;
 
+        // `encoded` would be `None` only for a version that is not an Avro schema.
         *bytes = encoded.unwrap_or_default().into();
         if let Some(headers) = headers
             && let Some(values) = id_headers
@@ -115,6 +123,7 @@ impl RoutedEvent {
         let config = routes.get(route_index)?.avro(part)?;
         let bytes = if part == RecordPart::Key { &self.key } else { &self.value };
 
+        // The schema ID is either in this header or in a prefix of `bytes`. `split` takes it from where the framing has it.
         let [id_header_name, _encoding_header_name] = part.header_names(config.id_type);
         let id_header = self.headers.iter().filter(|(name, _)| *name == id_header_name).last();
         let id_header_value: Option<&[u8]> = match id_header {

@@ -41,7 +41,9 @@ impl Target {
             TargetConfig::Topic { topic, key, rules } => Some(Self::Topic {
                 topic: NameTemplate::bind(NameKind::Topic(rules), topic, shape),
                 key: key.as_ref().map(|key| {
+                    // `raw_bytes` says whether a binary key or value is sent as it is, although the route has a converter.
                     let bytes_bypass_converter = converters.raw_bytes.contains(&RecordPart::Key);
+                    // `converters.key` selects the converter, and `converters` has the options that all converters share.
                     Encoder::bind(key, converters.key, converters, shape)
                         .with_raw_bytes(bytes_bypass_converter)
                 }),
@@ -81,6 +83,7 @@ impl Target {
 /// What a name is used for, which determines the rules that it must follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NameKind {
+    /// A Kafka topic, a NATS subject or an HTTP path, with its sink's rules for validating and escaping such names.
     Topic(&'static NameRules),
     Exchange,
     RoutingKey,
@@ -90,6 +93,7 @@ impl NameKind {
     /// Returns the noun for this kind of name in error messages.
     fn noun(self) -> &'static str {
         match self {
+            // `word` is the sink's own term for a destination, such as `topic` or `subject`.
             Self::Topic(rules) => rules.word,
             Self::Exchange => "exchange",
             Self::RoutingKey => "routing key",
@@ -148,7 +152,8 @@ impl NameTemplate {
 /// Caches the valid names that were rendered so far, so that each is validated and allocated only once.
 #[derive(Debug, Default)]
 pub(super) struct NameCache {
-    /// The final names. A key is an ID of the rules that were applied, followed by the rendered template.
+    /// The final names, after any regular expression replacement. A key is the rendered template, preceded by an ID of the
+    /// replacement or the validation rules that apply to it.
     entries: foldhash::HashMap<Box<[u8]>, Arc<str>>,
     /// The reused buffer in which the key of each lookup is built.
     key_buffer: Vec<u8>,
@@ -163,7 +168,8 @@ impl NameCache {
         };
 
         // The same text can give different names under different replacements, and may be valid for only some brokers. The
-        // key therefore starts with the address of the replacement or the rules, which never move. AMQP's rules have the ID 0.
+        // cache key therefore starts with an ID: the memory address of the replacement or, without one, of the sink's rules.
+        // Neither ever moves. Exchanges and routing keys have no `NameRules` and are validated alike, so they share the ID 0.
         let rules = if let NameKind::Topic(rules) = kind { Some(rules) } else { None };
         let rules_id = match (rename, rules) {
             (Some(rename), _) => Arc::as_ptr(rename).addr(),

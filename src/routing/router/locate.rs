@@ -1,8 +1,8 @@
 //! Determines where an event is sent, without building its message value. Commands such as `verify` and `resend` use this
 //! to examine many rows without having to read their payloads.
 //!
-//! A *plan* holds the routes and the ordering key, resolved to the columns of one shape. A route without a `target` drops
-//! its events.
+//! `plans.get_or_bind` returns the cached *plan* of a shape: the routes and the ordering key, with their column names
+//! resolved to indexes. A route's `target` computes the destination and message key. A route without one drops its events.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub enum Located {
 pub struct MessageLocation {
     /// The row's ID as text.
     pub id: Bytes,
-    /// The ID as it is encoded in the message's ID header, where a converter may have changed it.
+    /// The bytes of the message's ID header. They can differ from `id` if a Kafka Connect converter encodes the headers.
     pub header_id: Bytes,
     pub route: RouteIndex,
     pub sink: SinkIndex,
@@ -49,9 +49,10 @@ impl Router {
         self.try_locate(&Row::new(event, transaction)).unwrap_or(Located::Undeliverable)
     }
 
-    /// Returns only the event's sink and destination, which needs no encoding. Returns `None` if the event is dropped, or if
-    /// they cannot be determined.
+    /// Returns only the event's sink and destination. Unlike [`Router::locate`], it does not encode the message key or the ID.
+    /// Returns `None` if the event is dropped, or if its destination cannot be determined.
     pub fn destination(&mut self, event: &OutboxEvent) -> Option<(SinkIndex, Destination)> {
+        // The caller has no transaction to give, so a placeholder such as `${@xid}` is rendered from zero values.
         let transaction = Transaction::default();
         let row = Row::new(event, &transaction);
         let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
@@ -61,8 +62,8 @@ impl Router {
         Some((route.sink, destination))
     }
 
-    /// Returns the columns and JSON members that [`Router::destination`] reads from rows of this shape. Each is a column
-    /// index with a JSON path, which is empty for a whole column.
+    /// Returns the columns and JSON members that [`Router::destination`] reads from rows of this shape. They need not belong
+    /// to a key: [`KeyPart`] serves here only as a column index with a JSON path, which is empty for a whole column.
     pub fn destination_inputs(&self, shape: &Shape) -> Vec<KeyPart> {
         let references = self.routes_for_table(shape).flat_map(RouteConfig::required_columns);
         let relevant =
@@ -86,7 +87,8 @@ impl Router {
         let destination = target.destination(row, &mut self.name_cache)?;
         let mut key = target.key(row)?;
         if let Some(avro) = &route.schemas.key {
-            // Only the key's bytes are needed, so there are no headers to add the schema ID to.
+            // The Avro encoder can also write the schema ID to the message's headers. It gets `None` for them, because only
+            // the key's bytes are needed here.
             avro.encode(&mut key, &destination, None)?;
         }
 

@@ -54,7 +54,8 @@ struct TablePlan {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Layout {
     columns: Vec<Column>,
-    /// The columns' catalog details, such as defaults. It is empty if no route needs them, so that more tables are equal.
+    /// The columns' catalog details, such as defaults. The list is left empty if no route needs them, so that tables that
+    /// differ only in those details still share their bound routes.
     declarations: Vec<Declaration>,
     /// Where the value of each of the five roles comes from, such as a column or a configured literal.
     roles: [RoleSource; 5],
@@ -83,11 +84,13 @@ impl PlanCache {
                 self.routes.len() - 1
             });
             let table_config = source.table_config(&shape.schema, &shape.table);
+            // An empty list selects the default ordering key, which is the aggregate type and ID.
             let order_by = table_config.map_or(&[][..], |table| &table.order_by);
             TablePlan {
                 shape: Arc::clone(shape),
                 routes_index,
                 ordering: KeyExtractor::new(shape, order_by),
+                // `DEFECT` is the pseudo-type of the extra column in which a source reports a malformed row.
                 defect_column: shape.column_of_type(types::DEFECT),
             }
         });
@@ -115,9 +118,10 @@ impl Layout {
         routes: &'r [RouteConfig],
     ) -> (Self, Vec<(RouteIndex, &'r RouteConfig)>) {
         let name = table_name(shape);
+        // The range excludes `u16::MAX`, which is reserved as the route index of dead letters.
         let routes = (0..u16::MAX).map(RouteIndex).zip(routes);
         let table_routes: Vec<_> = routes.filter(|(_, route)| route.matches_table(&name)).collect();
-        // Only Kafka Connect's converters use declarations.
+        // Only a route that encodes its messages like Kafka Connect, with a *converter*, reads the columns' catalog details.
         let needs_declarations =
             table_routes.iter().any(|(_, route)| route.message.converters.is_used());
         let layout = Self {
@@ -140,12 +144,14 @@ mod tests {
         let config =
             TableConfig { table: format!("outbox_{table_number}"), ..TableConfig::default() };
         let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
+        // This assigns the roles by column name. It is lenient in that it does not check for required roles.
         Arc::new(Shape::resolve_lenient(
             &config,
             vec![column("id"), column("payload"), column(extra_column)],
         ))
     }
 
+    /// Requests a plan for each of `shapes`, under a minimal configuration that has only the default route.
     fn plan_all(plans: &mut PlanCache, shapes: impl IntoIterator<Item = Arc<Shape>>) {
         let no_env = |_: &str| None;
         let config =

@@ -1,11 +1,15 @@
-//! Collects the results of the background refreshes from schema registries, for all routes. The core uses them to retry
-//! the events that wait for a refresh, or that an older schema version has rejected.
+//! Collects the results of schema refreshes, for all routes. A *refresh* asks a schema registry for new versions, in the
+//! background.
+//!
+//! If no loaded version accepts an event, the right one may just have been registered, so the event waits for a refresh.
+//! The core uses these results to retry the waiting events, and to retry rejected ones once there is a new version.
 
 use super::Router;
 use crate::config::TargetConfig;
 use crate::routing::SinkIndex;
 use crate::schema::Subjects;
 
+/// What the refreshes have changed since the previous call of [`Router::take_schema_updates`].
 #[derive(Debug, Default)]
 pub struct SchemaUpdates {
     /// Whether a refresh was answered or has timed out, so that the events that wait for one can be routed again.
@@ -33,7 +37,7 @@ impl SchemaUpdates {
 
 impl Router {
     /// Returns and clears the updates since the last call. All routers of a configuration share its schemas, so only one of
-    /// them may call this.
+    /// them may call this. A second caller would take updates that the first then never sees.
     pub fn take_schema_updates(&self) -> SchemaUpdates {
         let mut updates = SchemaUpdates::default();
         for route in &self.routes {
@@ -42,7 +46,8 @@ impl Router {
                 TargetConfig::Topic { topic, .. } => topic.literal(),
                 _ => None,
             };
-            // A route has one `Subjects` for each of its settings `avro.key`, `avro.value` and `json_schema`.
+            // A `Subjects` holds the loaded schema versions for one of the route's settings `avro.key`, `avro.value` and
+            // `json_schema`.
             for changes in route.subjects().map(Subjects::take_changes) {
                 if changes.should_retry_waiting {
                     updates.has_finished_refresh = true;
