@@ -1,7 +1,7 @@
 //! Renders a route's templates, such as `orders.${tenant}`, into destination names, keys and header values. A template is a
 //! sequence of *parts*, each of which is literal text or a placeholder.
 //!
-//! A placeholder can have *filters*, which transform its value, as in `${amount|text}`.
+//! A placeholder can have *filters*, which transform its value, as in `${tenant|lower}`.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::outbox::Shape;
 pub(super) struct Template {
     /// Where the text of each part comes from.
     sources: Vec<ValueSource>,
-    /// For each of `sources`, whether it is literal text, which is never escaped.
+    /// For each of `sources`, whether it is the template's own text. [`Template::render_escaped`] escapes only the others.
     is_literal: Vec<bool>,
 }
 
@@ -43,7 +43,7 @@ impl Template {
             return row.shared_bytes(source);
         }
         let mut text = Vec::new();
-        // The error for a NULL is discarded, so it need not say what needed the value.
+        // `needed_by` is empty, because it appears only in the error for a NULL, which becomes `None` here.
         match self.render(row, "", &mut text) {
             Ok(()) => Ok(Some(Bytes::from(text))),
             Err(RoutingError::NullColumn { .. }) => Ok(None),
@@ -60,6 +60,7 @@ impl Template {
         into: &mut Vec<u8>,
     ) -> Result<(), RoutingError> {
         for source in &self.sources {
+            // This returns `false` if the value is NULL.
             if !row.append_unless_null(source, into)? {
                 return Err(RoutingError::NullColumn {
                     column: row.source_name(source),
@@ -70,10 +71,11 @@ impl Template {
         Ok(())
     }
 
-    /// Appends a destination name like [`Template::render`], but passes each placeholder's value through `escape`.
+    /// Appends a destination name like [`Template::render`], but passes each placeholder's value through `escape`. An HTTP
+    /// path needs this, so that a `/` in a column does not start a new segment.
     ///
-    /// `escape` takes the preceding text and the value, and returns `None` if the value is not allowed there. `rules` are the
-    /// sink's rules for names, which the errors describe.
+    /// `escape` takes the text rendered so far and the value, and returns `None` if the value is not allowed at that point.
+    /// `rules` describes the sink's valid names, and is used here only to word the errors.
     pub(super) fn render_escaped(
         &self,
         row: &Row<'_>,
@@ -85,6 +87,7 @@ impl Template {
         for (source, is_literal) in self.sources.iter().zip(&self.is_literal) {
             let start = name.len();
             if !row.append_unless_null(source, &mut name)? {
+                // `word` is the sink's own term for a destination, such as `path`.
                 let destination_kind = rules.word;
                 return Err(RoutingError::NullColumn {
                     column: row.source_name(source),

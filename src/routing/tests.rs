@@ -3,6 +3,13 @@
 //! This file covers the defaults, conditions, templates, ordering keys, column checks and RabbitMQ destinations. It also has
 //! the helper functions that the submodules share. By default, an event goes to the topic `outbox.event.${aggregate_type}`,
 //! with its aggregate ID as the key, and with the headers `id` and `eventType`.
+//!
+//! | Submodule | Tests |
+//! |---|---|
+//! | `messages` | A message's value, timestamp, partition and CloudEvents attributes |
+//! | `names` | Rewritten destination names, headers from a JSON column, and routes that drop events |
+//! | `undelivered` | Rejection policies, dead letters, and what is known about an undeliverable event |
+//! | `routes` | The index that speeds up the search for a matching route |
 
 mod messages;
 mod names;
@@ -28,17 +35,20 @@ const EVENT_TYPE: usize = 3;
 const PAYLOAD: usize = 4;
 const TENANT: usize = 5;
 
-/// Parses a configuration for the table `public.outbox`, in which the YAML `routes` starts on line 2.
+/// Parses a configuration for the default table `public.outbox`, without environment variables. The YAML `routes` starts on
+/// line 2, as the locations in error messages show.
 fn parse_config(routes: &str) -> Result<Config, ConfigError> {
     let text = format!("source: {{postgres: {{url: x}}}}\n{routes}");
     Config::parse(&text, Some("pgoutbox.yaml".into()), &|_variable| None)
 }
 
+/// Builds a router from the YAML `routes`. An empty string gives the default route.
 fn router(routes: &str) -> Router {
     Router::new(&parse_config(routes).unwrap())
 }
 
 /// Returns a shape of `public.outbox` with these column names and type OIDs.
+/// The roles are assigned by column name. Debezium's names `aggregatetype`, `aggregateid` and `type` are recognized too.
 fn shape(columns: &[(&str, u32)]) -> Arc<Shape> {
     let columns =
         columns.iter().map(|(name, oid)| Column { name: (*name).to_owned(), type_oid: *oid });
@@ -224,6 +234,7 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
         text("order"),
         text("o-7"),
         text("x"),
+        // `Omitted` is a value that the source has discarded because the row is too large. The number is its size in bytes.
         Value::Omitted(100_000_000),
         Value::Null,
     ];
@@ -233,9 +244,9 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
     let two_omitted =
         OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(two_omitted) };
     let row = OutboxEvent { shape, tuple: Tuple::from_values(values) };
-    let without_type = expect_poison(&mut router(""), two_omitted);
+    let with_two_omitted = expect_poison(&mut router(""), two_omitted);
     let poison = expect_poison(&mut router(""), row.clone());
-    assert_eq!(without_type.reason.to_string(), poison.reason.to_string());
+    assert_eq!(with_two_omitted.reason.to_string(), poison.reason.to_string());
     assert_eq!(poison.id, "e1");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `payload` is 100000000 bytes, which puts the event over `max_event_size` (16777216)");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"raise `source.postgres.max_event_size`");
@@ -251,6 +262,7 @@ fn an_event_with_an_invalid_destination_keeps_its_ordering_key() {
     let illegal =
         expect_poison(&mut router, order_event(|values| values[EVENT_TYPE] = Some("not legal")));
     let next = expect_routed(&mut router, order_event(|_| {}));
+    // The destination is empty because no valid name could be rendered.
     assert!(illegal.destination.is_empty() && illegal.ordering_key.is_some());
     assert_eq!(illegal.ordering_key, next.ordering_key);
 }
@@ -326,6 +338,7 @@ fn a_route_can_use_the_table_name_in_conditions_and_templates() {
 
 #[test]
 fn templates_take_columns_roles_and_the_transactions_values() {
+    // `$$` is a literal dollar sign, and the row has no column `not_there`.
     let mut router = router(
         r#"
 routes:
@@ -369,6 +382,7 @@ fn a_null_makes_a_key_or_header_null_as_in_sql() {
 fn a_missing_column_is_fixable_by_adding_it() {
     let mut router = router("routes: [{topic: 'a.${region}'}]");
     let reason = expect_undeliverable(&mut router, order_event(|_| {})).reason;
+    // Unlike a poison event, this one is not at fault. `Fixable` means that an operator must correct the setup.
     assert_eq!(reason.class(), FailureClass::Fixable);
     insta::assert_snapshot!(reason, @"table `public.outbox` has no column `region`");
 
@@ -383,7 +397,8 @@ fn a_table_without_an_aggregate_id_needs_an_explicit_key() {
         let names = ["id", "payload"].map(|name| (name, TEXT));
         event(&shape(&names), [Some("e1"), Some("{}")])
     };
-    // Falling back to a null key would silently give up the order of events, so the default key fails.
+    // The default message key is the aggregate ID. Sending a null key in its place would silently give up the order of
+    // events, so routing fails unless the route sets a `key`.
     let with_default_key = expect_undeliverable(&mut router("routes: [{topic: a}]"), row());
     assert_eq!(
         with_default_key.reason.class(),
@@ -486,7 +501,8 @@ fn the_payload_is_not_copied_and_the_topic_name_is_cached() {
 #[test]
 fn routing_stays_correct_when_the_name_and_plan_caches_overflow() {
     let mut router = router("");
-    // Each event has a new topic and a newly allocated shape, and neither cache keeps 10,000 of them.
+    // The router caches each topic name, and for each shape a *plan*: the routes with their columns resolved. Each event here
+    // has a new topic and a newly allocated shape, and 10,000 of them are more than either cache keeps.
     for number in 0..10_000 {
         let aggregate_type = number.to_string();
         let row = order_event(|values| values[AGGREGATE_TYPE] = Some(&aggregate_type));
@@ -592,7 +608,8 @@ proptest! {
         let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
         let with_type = |(name, is_bytea)| (name, if is_bytea { BYTEA } else { TEXT });
         let columns: Vec<_> = names.into_iter().zip(is_bytea).map(with_type).collect();
-        // The row may have more or fewer values than the shape has columns. The size of an omitted value is arbitrary.
+        // The row may have more or fewer values than the shape has columns. `omit` makes a value unreadable, either as one
+        // that was discarded for its size, which is arbitrary here, or as an unchanged TOAST value that was not sent.
         let values = values.iter().map(|(value, omit)| match value {
             Some(_) if *omit => Value::Omitted(7),
             Some(text) => Value::Text(text),
@@ -610,6 +627,7 @@ routes:
     headers: {at: '${@commit_time}', what: '${missing}'}
   - {}
 ";
+        // The second route, `{}`, has only defaults, and takes the rows that the first does not match.
         let mut router = router(routes);
         let first = format!("{:?}", router.route(row.clone(), &transaction));
         prop_assert_eq!(first, format!("{:?}", router.route(row, &transaction)));
@@ -719,6 +737,7 @@ fn destination_columns_exclude_header_columns_and_missing_columns() {
     let shape =
         shape_of_text_columns(&["id", "aggregate_type", "type", "payload", "tenant", "region"]);
     let columns = router.unwrap().destination_columns(&shape);
+    // The column `type` has the role `event_type`. `gone` does not exist, and only a header uses `tenant`.
     assert_eq!(columns, ["type", "aggregate_type", "region"]);
 }
 

@@ -4,6 +4,11 @@
 //! column `gone` never exists. The row commits at the LSN `16/B374D848` and at 2026-11-30T09:05:00.000250Z, which is
 //! 1,796,029,500 s in Unix time. Every message starts with the two default headers, `id` and `eventType`.
 //! The parent module's `router` builds a router from YAML, and its `shape` describes `public.outbox` with the given columns.
+//! Its `transaction` returns that commit, and its `headers` lists a message's headers as text.
+//!
+//! A route's `value` setting is a template for JSON that is sent in place of the payload. In a placeholder such as
+//! `${payload|text}`, the name after the bar is a *filter*: `text` embeds the value as a JSON string, `json` embeds it
+//! without quotes, and `epoch_ms` converts a timestamp to Unix milliseconds.
 
 use super::*;
 use crate::outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};
@@ -11,6 +16,7 @@ use crate::outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};
 /// A column's type OID and its value, where `None` is NULL.
 type TypedValue<'a> = (u32, Option<&'a str>);
 
+/// A NULL in a text column. Tests also pass it for whichever of `payload` and `x` they do not use.
 const NULL_TEXT: TypedValue<'static> = (TEXT, None);
 
 /// Routes a row with these values in the columns `payload` and `x`. `route` has the YAML settings of the only route.
@@ -55,7 +61,9 @@ fn a_column_keeps_its_type_in_json() {
         (FLOAT8, "1e+300", "1e+300"),
         (FLOAT8, "-Infinity", r#""-Infinity""#),
         (NUMERIC, "NaN", r#""NaN""#),
+        // JSON is copied without being parsed, so a duplicate name and the spelling of numbers are kept.
         (JSONB, r#"{"n": 1.10, "n": [null, 1E400]}"#, r#"{"n": 1.10, "n": [null, 1E400]}"#),
+        // Binary data becomes Base64.
         (BYTEA, "\\x00ff41", r#""AP9B""#),
         (TIMESTAMPTZ, "2026-01-02 01:04:05+00", r#""2026-01-02T01:04:05.000000Z""#),
         (TEXT, "7", r#""7""#),
@@ -70,7 +78,9 @@ fn a_column_keeps_its_type_in_json() {
 fn a_json_value_can_nest_objects_templates_and_the_payload() {
     let route = r#"value: {payload: "${payload}", "a\"b": {kind: "<${event_type}>", none: "<${x}>", lsn: "${@lsn}"}, old: "${gone}", string: "${payload|text}", at: "${@commit_time|epoch_ms}"}"#;
     let json = message_value(route, (JSONB, Some(r#"{"a": 1}"#)), NULL_TEXT);
+    // `none` is null because `x` is NULL, and `old` is left out because its column does not exist.
     insta::assert_snapshot!(json, @r#"{"payload":{"a": 1},"a\"b":{"kind":"<Paid>","none":null,"lsn":"16/B374D848"},"string":"{\"a\": 1}","at":1796029500000}"#);
+    // With a `value` setting, the content is JSON even if the payload is binary.
     let routed = routed_message("value: {}", (BYTEA, Some("\\x00")), NULL_TEXT);
     assert_eq!((as_utf8(routed.value.as_ref()), routed.content), (Some("{}"), ContentKind::Json));
 }
@@ -95,6 +105,7 @@ fn the_text_and_json_filters_choose_how_the_payload_is_embedded() {
 
 #[test]
 fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
+    // These routes would otherwise send the plain payload, a JSON template and a CloudEvent.
     for route in ["headers: {a: b}", "value: {p: '${payload}'}", STRUCTURED_CLOUDEVENTS] {
         let tombstone = format!("{route}, empty_payload: tombstone");
         for payload in [None, Some(""), Some(" \t\n ")] {
@@ -106,6 +117,7 @@ fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
             );
             assert!(!routed.headers.values.is_empty());
         }
+        // A binary payload is blank only if it is NULL, and not if it is empty.
         for not_blank in [(TEXT, Some("{}")), (TEXT, Some("null")), (BYTEA, Some("\\x"))] {
             assert!(
                 routed_message(&tombstone, not_blank, NULL_TEXT).value.is_some(),
@@ -114,7 +126,7 @@ fn a_blank_payload_becomes_a_tombstone_only_if_configured() {
         }
     }
 
-    // Without `empty_payload`, a blank payload is sent unchanged.
+    // Without `empty_payload`, a blank payload is sent unchanged. The setting `key` is an arbitrary filler.
     assert_eq!(message_value("key: k", (TEXT, Some(" ")), NULL_TEXT), " ");
 }
 
@@ -147,7 +159,7 @@ fn the_timestamp_comes_from_the_commit_a_column_or_the_broker() {
         assert_eq!(micros(&column, (INT8, Some(number))), Some(1_796_029_500_000_000), "{unit}");
     }
 
-    // It also applies to a row that was written before the column was added.
+    // The commit time is also used for a row that was written before the timestamp column was added.
     let old = routed_message("timestamp: {column: gone}", NULL_TEXT, NULL_TEXT);
     assert_eq!(old.timestamp_micros, Some(commit), "a row from before the column");
 }
@@ -156,6 +168,7 @@ fn the_timestamp_comes_from_the_commit_a_column_or_the_broker() {
 fn the_column_check_rejects_an_unsuitable_timestamp_column() {
     let check = |unit_setting: &str, type_oid| {
         let shape = shape(&[("id", TEXT), ("payload", TEXT), ("x", type_oid)]);
+        // The topic and key are constants, because their defaults need columns that this shape lacks.
         let router = router(&format!(
             "routes: [{{topic: t, key: k, timestamp: {{column: x{unit_setting}}}}}]"
         ));
@@ -163,6 +176,7 @@ fn the_column_check_rejects_an_unsuitable_timestamp_column() {
     };
     assert_eq!(check("", TIMESTAMPTZ), Ok(()));
     assert_eq!(check(", unit: ms", INT8), Ok(()));
+    // OIDs from 16,384 are user-defined. Such a type is accepted, because it may be a domain over a timestamp.
     let user_defined_type = 20_000;
     assert_eq!(check("", user_defined_type), Ok(()), "perhaps a domain");
     insta::assert_snapshot!(check("", INT8).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is numeric: specify its Unix time unit, as in `unit: ms`");
@@ -184,15 +198,18 @@ fn the_partition_column_must_be_null_or_a_valid_partition_number() {
 fn a_trace_context_is_passed_through_or_left_out() {
     let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let route = "headers: {traceparent: '${x|traceparent}'}";
+    // The filter `traceparent` extracts the W3C trace context, which is stored here as a line of Java properties.
     let stored = format!("traceparent={context}\n");
     let routed = routed_message(route, NULL_TEXT, (TEXT, Some(&stored)));
     assert_eq!(headers(&routed).last(), Some(&("traceparent", Some(context))));
+    // Without a context, only the two default headers remain.
     for null_or_empty in [None, Some("")] {
         assert_eq!(headers(&routed_message(route, NULL_TEXT, (TEXT, null_or_empty))).len(), 2);
     }
 }
 
-// The route settings for the two CloudEvents modes.
+// The route settings for the two CloudEvents modes. Binary mode is the default. The extension `old` never appears in a
+// message, because its column does not exist.
 const BINARY_CLOUDEVENTS: &str =
     "cloudevents: {source: /shop, extensions: {tenant: '${x}', old: '${gone}'}}";
 const STRUCTURED_CLOUDEVENTS: &str =
@@ -266,6 +283,7 @@ fn an_empty_required_cloudevents_attribute_makes_the_event_undeliverable() {
 
 #[test]
 fn invalid_message_settings_are_configuration_errors() {
+    // Each error starts with a line and column. `parse_config` puts the routes on line 2 of a file named `pgoutbox.yaml`.
     for (route, expected) in [
         (
             "partition: '${p}'",
