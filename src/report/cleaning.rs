@@ -3,15 +3,18 @@
 
 use serde::Serialize;
 
-/// The result of a retention pass over one PostgreSQL table, or one topic of a Cassandra outbox.
+/// The result of a retention pass over one PostgreSQL table. A Cassandra outbox table groups its rows by a topic column, and
+/// gets one report for each topic.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CleaningReport {
+    /// The table's name, or `topic NAME` for Cassandra.
     pub table: String,
     /// The number of deleted rows, not counting the rows of dropped partitions.
     pub rows: u64,
     /// The names of the dropped partitions, quoted for SQL.
     pub partitions: Vec<String>,
-    /// The number of rows that are past their retention period, but may be unprocessed or cannot be deleted.
+    /// The number of expired rows that remain because they are not known to be processed, or because their deletion failed.
+    /// A row is *expired* once it is past its retention period.
     pub overdue: u64,
     /// The expired rows that were kept, grouped by the reason.
     pub held_back: Vec<HeldBack>,
@@ -36,15 +39,16 @@ pub struct HeldBack {
 pub enum HoldReason {
     /// A relay has not processed the rows yet.
     Unprocessed,
-    /// Parked events still need the values in these rows.
+    /// The rows belong to parked events that were stored without some of their values, so the rows have the only copy.
     Parked,
-    /// A resend has started on their table, and may need the rows to complete its keys.
+    /// A resend has started on their table. It may need the rows, because it must send each key up to its newest event.
     Resend,
-    /// The rows' status column has, or had, a value that is neither the configured `unsent` nor the `sent` value.
+    /// The configuration names two values of the status column: `unsent` for a new row, and `sent` for a delivered one. These
+    /// rows have, or had, some third value, so they are not known to have been delivered.
     OtherStatus,
     /// The rows count as processed, but have no receipt.
     MissingReceipt,
-    /// The rows cannot be compared with their receipts while an older transaction is open.
+    /// A transaction that is older than the rows is still open. The audit that must precede their deletion waits for its end.
     OpenTransaction,
     /// The database has rejected the deletion of the rows.
     Rejected,

@@ -30,11 +30,12 @@ pub struct Finding {
     pub subject: String,
     pub message: String,
     pub fix: Option<String>,
-    /// The data from which `fix` was rendered. The backend takes it and renders it again once it knows whether the server is
-    /// a managed service such as Amazon RDS, which needs other instructions.
+    /// The fix in structured form, from which the text in `fix` was rendered. A managed service such as Amazon RDS needs other
+    /// instructions, so the backend renders `fix` again from this value once it knows what kind of server it has.
     #[serde(skip)]
     pub remedy: Option<Remedy>,
-    /// For an error, the class of the failure that it becomes, which determines whether the relay retries, halts or exits.
+    /// The class that [`Finding::to_failure`] gives to its result. If this finding is an error, the class determines whether
+    /// the relay retries, halts or exits.
     #[serde(skip)]
     pub class: FailureClass,
 }
@@ -63,7 +64,7 @@ impl Finding {
         Self::new(Level::Warning, subject, message)
     }
 
-    /// Creates a warning with the cause and the fix of `advice`.
+    /// Creates a warning from `advice`, which is the description of a problem together with its fix.
     pub fn from_advice(subject: impl Into<String>, advice: Advice) -> Self {
         Self::warning(subject, advice.cause).fix(advice.fix)
     }
@@ -113,7 +114,8 @@ impl Finding {
         self
     }
 
-    /// Sets the failure class of an error. The default is [`FailureClass::Fixable`].
+    /// Sets the failure class of an error. The default is [`FailureClass::Fixable`], which means that an operator must correct
+    /// something outside the relay, such as a grant.
     #[must_use]
     pub fn class(mut self, class: FailureClass) -> Self {
         self.class = class;
@@ -162,12 +164,15 @@ pub fn format_fix_lines(fix: &str, indent: usize) -> String {
     text + rest
 }
 
-/// Returns the text before, within and after the first pair of backticks. Returns `None` if there is no pair, or if one of the
-/// backticks may be part of a name, because it is inside quotes or touches a word outside the span.
+/// Returns the text before, within and after the first pair of backticks, or `None` if there is no pair.
+///
+/// The name of a table or queue can itself contain a backtick, and must not be split across lines. So the result is also `None`
+/// if the pair may not enclose code: if its second backtick is inside quotes, or a letter or digit directly adjoins the pair.
 fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
     let (prose, rest) = text.split_once('`')?;
     let (code, after) = rest.split_once('`')?;
-    // A span without spaces is a name and not a command, so a quote in it opens no string.
+    // A span without spaces is a bare name, such as `it's`. Its apostrophe does not start a quoted string, as it would in a
+    // command.
     let closes_inside_quotes = code.contains(' ') && ends_in_quotes(code);
     let touches_word =
         prose.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
@@ -232,6 +237,7 @@ mod tests {
 
     #[test]
     fn a_failure_that_names_the_subject_does_not_name_it_twice() {
+        // `Definite` is the class of permanent failures. It is not a finding's default, so the test shows that it is kept.
         let failure = Failure::definite("slot `orders` is gone").fix("begin afresh");
         let finding = Finding::from_failure("slot `orders`", &failure);
         assert_eq!(finding.message, "is gone");
@@ -241,6 +247,7 @@ mod tests {
 
     #[test]
     fn each_command_and_statement_gets_its_own_line() {
+        // `A` to `D` represent statements. Neither the semicolon outside the backticks nor the quoted one ends a line.
         let fix = format_fix_lines("the relay's; `A; B '; '; C`, then `D`", 1);
         assert_eq!(fix, "the relay's; `A;\n B '; ';\n C`,\n then `D`");
     }
@@ -248,6 +255,7 @@ mod tests {
     #[test]
     fn a_quoted_argument_is_not_split_across_lines() {
         for id in ["a\"; b", "it's; b"] {
+            // `shell::command` joins the words, and quotes the ID for a shell.
             let fix = format!(
                 "`{}`",
                 crate::primitives::shell::command(["pgoutbox", "parked", "show", id])

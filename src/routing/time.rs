@@ -27,12 +27,12 @@ impl TimestampSource {
             TimestampConfig::Commit => Self::Commit,
             TimestampConfig::Broker => Self::Broker,
             TimestampConfig::Column { column, unit } => {
-                // The column is configured as a template with a single placeholder.
+                // The setting is stored as the template `${column}`, so its first part is its only part.
                 let source =
                     column.parts.first().map(|part| ValueSource::from_template_part(part, shape));
                 match source {
                     Some(source @ ValueSource::Column { .. }) => Self::Column(source, *unit),
-                    // The row was written before the column was added.
+                    // The shape lacks the column, because its rows were written before the column was added.
                     _ => Self::Commit,
                 }
             }
@@ -55,6 +55,7 @@ impl TimestampSource {
                     let unix_time = std::str::from_utf8(&text).ok()?.parse().ok()?;
                     to_micros(unix_time, *unit)
                 }
+                // Without a unit, parse the text as a PostgreSQL timestamp.
                 None => time_micros(&text),
             }),
         };

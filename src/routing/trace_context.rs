@@ -24,8 +24,8 @@ const LONG_ENTRY_BYTES: usize = 128;
 pub(super) struct TraceContext {
     /// The column in which the application stores the context.
     source: ValueSource,
-    /// For each of [`HEADERS`], its index in the route's list of header names. It is `None` for a header that the route sets
-    /// itself, or for which the list has no room.
+    /// For each of [`HEADERS`], its index in the route's list of header names, by which a message identifies the header.
+    /// It is `None` if the route sets that header itself, or if the list already has the 256 names that a `u8` can index.
     indexes: [Option<u8>; 3],
 }
 
@@ -49,6 +49,7 @@ impl TraceContext {
 
     /// Adds the valid trace headers of `row` to `headers`.
     pub(super) fn add_headers(&self, row: &Row<'_>, headers: &mut Headers) {
+        // A column that is NULL, unreadable or not UTF-8 gives no headers.
         let Ok(Some(stored)) = row.shared_bytes(&self.source) else { return };
         let Ok(text) = str::from_utf8(&stored) else { return };
         for (index, value) in self.indexes.into_iter().zip(parse(text)) {
@@ -72,6 +73,7 @@ fn parse(text: &str) -> TraceHeaderValues<'_> {
     let [traceparent, tracestate, baggage] = match text.as_bytes() {
         [b'{', ..] => parse_json_object(text),
         [b'"', ..] => [serde_json::from_str(text).ok(), None, None],
+        // A bare `traceparent` starts with its version, such as `00`.
         [b'0'..=b'9', ..] => [Some(text.into()), None, None],
         _ => {
             let pairs = text.lines().filter_map(|line| line.split_once(['=', ':']));
@@ -125,8 +127,8 @@ fn select_trace_headers<'n, 'a>(
 
 /// Validates a `tracestate`, which is a comma-separated list of `key=value`, and returns `None` if an entry is malformed.
 ///
-/// Tabs around the entries are removed. A list that is too long loses whole entries from the end, first the long ones, as
-/// the specification requires.
+/// Tabs around the entries are removed. A list that is too long loses whole entries, as the specification requires: first
+/// those over [`LONG_ENTRY_BYTES`], and then any others, in both cases starting from the end.
 fn normalize_tracestate(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
     let is_key_byte =
         |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/' | b'@');
@@ -189,14 +191,19 @@ mod tests {
         let all = [Some(PARENT), Some("a=1"), Some("b=2,c=3")];
         for (text, expected) in [
             ("@", [Some(PARENT), None, None]),
+            // Java properties, with a comment line and escaped equals signs.
             ("#Mon 09:05\r\nbaggage=b\\=2,c\\=3\r\ntraceparent=@\r\ntracestate=a\\=1\r\n", all),
             (r#"{"traceparent": "@", "tracestate": "a=1", "baggage": "b=2,c=3", "x": 1}"#, all),
+            // A line break or a character outside ASCII invalidates only its own header.
             (
                 r#"{"traceparent": "@", "tracestate": "a\r\nb", "baggage": "é"}"#,
                 [Some(PARENT), None, None],
             ),
+            // The trailing `x` invalidates the `traceparent`, and with it the `tracestate`.
             ("traceparent=@x\ntracestate=a=1\nbaggage=b=2", [None, None, Some("b=2")]),
+            // A trace ID of all zeros is invalid.
             ("00-00000000000000000000000000000000-b7ad6b7169203331-01", [None; 3]),
+            // This exceeds the length limit of `baggage`.
             (&format!("baggage=a={}", "b".repeat(9000)), [None; 3]),
             ("{", [None; 3]),
             (r#""@""#, [Some(PARENT), None, None]),
@@ -205,6 +212,7 @@ mod tests {
                 [Some(PARENT), Some("a=1,b=2"), None],
             ),
             ("traceparent=@\ntracestate=a=1,nonsense", [Some(PARENT), None, None]),
+            // The `tracestate` is too long, and loses its long entry.
             (
                 &format!("traceparent=@\ntracestate=a=1,b={},c=3", "x".repeat(520)),
                 [Some(PARENT), Some("a=1,c=3"), None],

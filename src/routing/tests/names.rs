@@ -1,8 +1,14 @@
 //! Tests how filters, regular expressions and `headers_from` build destination names and headers, and routes that drop events.
 //!
+//! A *filter* transforms a placeholder's value, as in `${tenant|lower}`. The route setting `headers_from` names a column with
+//! a JSON object, whose members become headers.
+//!
 //! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
 //! event type `created` and the tenant `t1`. By default, a message has the two headers `id` and `eventType`.
-//! Constants such as `TENANT` are the indexes of those values.
+//! Constants such as `TENANT` are the indexes of those values, and `standard_shape` is the row's shape.
+//!
+//! `router` builds a router from YAML, which becomes line 2 onward of `pgoutbox.yaml`. `expect_routed` and `expect_poison`
+//! route a row that must be deliverable or poison, respectively, and return the result.
 
 use super::*;
 
@@ -26,6 +32,7 @@ routes:
     let Routed::Deliver(routed) = route(Some("2026-11-30 09:05:00.00025+00")) else { panic!() };
     assert_eq!(routed.destination.name(), "order.PUBLIC.OUTBOX");
     assert_eq!(as_utf8(routed.key.as_ref()), Some("O-7"));
+    // There is no `eventType` header, because this shape has no column for the event type.
     let expected = [
         ("id", Some("e1")),
         ("written", Some("1796029500000")),
@@ -55,7 +62,8 @@ fn a_regular_expression_rewrites_the_topic_name() {
             values[TENANT] = tenant;
         })
     };
-    // Without `from`, the regular expression is applied to the aggregate type.
+    // `from` is the text that the regular expression rewrites, by default the aggregate type. Text that does not match is
+    // used unchanged.
     let mut router = router(
         r#"
 routes:
@@ -104,12 +112,14 @@ fn a_default_header_can_be_left_out() {
 
 #[test]
 fn headers_from_adds_a_header_for_each_json_member() {
+    // The sample row's spare text column `tenant` holds the JSON object here.
     let mut router = router("routes: [{headers: {source: shop}, headers_from: tenant}]");
     let mut route =
         |json| router.route(order_event(|values| values[TENANT] = json), &transaction());
     let json = r#" {"trace": "a\"b", "n": 12345678901234567890.10, "gone": null, "list": [1, {}],
         "yes": true, "source": "mine", "id": 7} "#;
     let Routed::Deliver(routed) = route(Some(json)) else { panic!() };
+    // The members follow the route's headers, sorted by name. `source` and `id` are ignored, because the route sets them.
     let expected = [
         ("id", Some("e1")),
         ("eventType", Some("created")),
@@ -143,6 +153,7 @@ fn headers_from_adds_a_header_for_each_json_member() {
 #[test]
 fn a_missing_headers_from_column_fails_the_check_but_not_the_event() {
     let mut router = router("routes: [{headers_from: more}]");
+    // The row has no column `more`, so it gets only the two default headers.
     assert_eq!(headers(&expect_routed(&mut router, order_event(|_| {}))).len(), 2);
     let error = router.check_columns(&standard_shape()).unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml:2:25: table `public.outbox` has no column `more`");

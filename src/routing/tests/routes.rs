@@ -2,6 +2,8 @@
 //!
 //! If many conditions test one column, the router caches the candidate routes for each value of that column. A router with
 //! a single route has no index, and so serves as the reference.
+//!
+//! The parent module provides `router`, which builds a router from YAML, and `transaction`, a fixed sample commit.
 
 use super::*;
 
@@ -18,7 +20,8 @@ fn condition(name: &'static str) -> impl Strategy<Value = String> {
 /// Generates the YAML of a route's `match`, with conditions on one or two columns. The test rows lack the column `region`.
 fn match_setting() -> impl Strategy<Value = String> {
     let columns = (condition("event_type"), condition("tenant"), condition("region"));
-    // These are indexes into `columns`. Repeating an index makes its column more likely, and so gets it indexed.
+    // These are indexes into `columns`. `event_type` is listed most often, so that it tends to get enough conditions for the
+    // router to index it.
     let chosen_columns = proptest::sample::subsequence(vec![0, 0, 0, 0, 1, 1, 2], 1..3);
     (columns, chosen_columns).prop_map(|((event_type, tenant, region), mut chosen)| {
         chosen.dedup();
@@ -28,7 +31,8 @@ fn match_setting() -> impl Strategy<Value = String> {
     })
 }
 
-/// Generates a column's value, which is usually text, and sometimes NULL or unreadable. The omitted size is arbitrary.
+/// Generates a column's value, which is usually text, and sometimes NULL or unreadable. `Unchanged` is a TOAST value that the
+/// server did not send. `Omitted` is a value that was discarded for its size, which is arbitrary here.
 fn column_value() -> impl Strategy<Value = Value<'static>> {
     let texts = [&b"a"[..], b"b", b"c", b"", b"bb", b"other", b"\xff"].map(Value::Text);
     let others = [Value::Null, Value::Unchanged, Value::Omitted(7)];
@@ -48,9 +52,11 @@ proptest! {
     ) {
         let routes = (0..).zip(&matches).map(|(number, conditions)| format!("{{match: {{{conditions}}}, topic: t{number}}}"));
         let routes: Vec<String> = routes.collect();
+        // With `on_unmatched: drop`, a row that matches no route gives `Routed::Unmatched` instead of an error.
         let router = |routes: &str| self::router(&format!("on_unmatched: drop\nroutes: [{routes}]"));
         let mut single_routers: Vec<Router> = routes.iter().map(|route| router(route)).collect();
         let mut combined_router = router(&routes.join(", "));
+        // Every event needs an ID and a payload, and the default message key needs `aggregate_id`.
         let shape = shape_of_text_columns(&["id", "payload", "event_type", "tenant", "aggregate_id"]);
         let text = |text: &'static str| Value::Text(text.as_bytes());
 
@@ -58,6 +64,7 @@ proptest! {
             let tuple = Tuple::from_values([text("e1"), text("{}"), event_type, tenant, text("o-7")]);
             let row = OutboxEvent { shape: Arc::clone(&shape), tuple };
 
+            // The expected outcome is that of the first route that does not pass over the row when it is tried alone.
             let mut outcomes = (0..).zip(&mut single_routers).map(|(number, router)| {
                 with_route_index(RouteIndex(number), router.route(row.clone(), &transaction()))
             });

@@ -5,6 +5,7 @@
 //! aggregate type `order`, the aggregate ID `o-7`, the event type `created` and the tenant `t1`. It commits at `16/B374D848`.
 //! `router` builds a router from YAML. `expect_routed` and `expect_poison` route a row that must be deliverable or
 //! undeliverable, respectively, and return the result.
+//! Constants such as `TENANT` are the indexes of the row's values.
 
 use super::*;
 use crate::config::RejectionPolicy;
@@ -12,7 +13,11 @@ use crate::outbox::{LogicalMessage, LogicalMessages};
 use crate::primitives::failure::Failure;
 use crate::routing::DeadLetterCause;
 
-/// One route for each rejection policy: halt, drop, park (the default) and dead letter.
+/// One route for each rejection policy: halt, drop, park (the default) and dead letter. The setting `refused` says what
+/// happens to an event that the broker rejects.
+///
+/// The last route matches the unchanged sample row. It sets `pgoutbox-code` to show that a dead letter's own header of that
+/// name replaces it.
 const ROUTES: &str = "
 routes:
   - match: {event_type: halts}
@@ -39,6 +44,7 @@ fn each_route_has_its_own_rejection_policy() {
         format!("{:?}", router.rejection_policy(Some(route)))
     };
     assert_eq!(["halts", "drops", "waits"].map(&mut policy_for), ["Halt", "Drop", "Park"]);
+    // Any other event type reaches the last route, whose policy has a dead-letter topic.
     assert!(policy_for("else").starts_with("DeadLetter(Some(Topic"));
 }
 
@@ -55,7 +61,7 @@ fn on_unmatched_sets_the_policy_for_events_without_a_route() {
 
 #[test]
 fn an_undeliverable_event_keeps_its_route_destination_and_ordering_key() {
-    // The tenant `t1` is not a partition number.
+    // The route reads its partition number from `tenant`. The value `t1` is not a number, which makes the event poison.
     let mut router = router("routes: [{topic: '${event_type}', partition: tenant}]");
     let row = order_event(|_| {});
     let poison = expect_poison(&mut router, row.clone());
@@ -63,6 +69,7 @@ fn an_undeliverable_event_keeps_its_route_destination_and_ordering_key() {
     assert_eq!((poison.route, poison.sink), (Some(RouteIndex(0)), Some(SinkIndex(0))));
     assert_eq!(poison.destination, "created");
     assert_eq!(poison.event.tuple, row.tuple);
+    // `is_unreadable_message` is only for a logical decoding message whose content, and thus key, cannot be read.
     assert!(poison.ordering_key.is_some() && !poison.is_unreadable_message);
 }
 
@@ -97,7 +104,8 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
         ]
     );
 
-    // No later event waits for a dead letter. If it is rejected too, it has no further dead-letter destination.
+    // A dead letter has no ordering key, so no later event waits for it. If it is rejected too, it is not sent anywhere else:
+    // the policy `DeadLetter(None)` keeps it in the table of parked events.
     assert_eq!(dead.ordering_key, None, "its key goes on without it");
     assert!(matches!(router.rejection_policy(Some(dead.route)), RejectionPolicy::DeadLetter(None)));
     assert!(
@@ -126,8 +134,9 @@ fn a_dead_letter_for_rabbitmq_keeps_its_routing_key() {
             "source: {{postgres: {{url: x, slot: s}}}}\nsinks: {{a: {{rabbitmq: {{url: amqp://h}}}}}}\n\
              routes: [{{exchange: a, routing_key: '${{event_type}}', dead_letter: {dead_letter}}}]"
         );
-        let file = None;
-        let mut router = Router::new(&Config::parse(&text, file, &|_| None).unwrap());
+        let config_path = None;
+        let mut router =
+            Router::new(&Config::parse(&text, config_path, &|_env_variable| None).unwrap());
         let event = expect_routed(&mut router, order_event(|_| {}));
         let dead = router.dead_letter(&event, &any_cause()).unwrap();
         dead.destination.name().into_owned()
@@ -149,6 +158,7 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
         assert_eq!(expect_routed(router, row).ordering_key, hash);
     };
 
+    // By default, the key is the aggregate type and ID. The type may be NULL, but without an ID there is no key.
     let mut by_aggregate = router("routes: [{topic: a}]");
     check(&mut by_aggregate, order_event(|_| {}), Some(&[Some("order"), Some("o-7")]));
     check(
@@ -158,10 +168,12 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
     );
     check(&mut by_aggregate, order_event(|values| values[AGGREGATE_ID] = None), None);
 
+    // `order_by` names the columns that form the key instead.
     let tables = "tables: [{table: public.outbox, order_by: [tenant, event_type]}]";
     let text = format!("source: {{postgres: {{url: x, {tables}}}}}");
-    let file = None;
-    let mut by_columns = Router::new(&Config::parse(&text, file, &|_| None).unwrap());
+    let config_path = None;
+    let mut by_columns =
+        Router::new(&Config::parse(&text, config_path, &|_env_variable| None).unwrap());
     check(
         &mut by_columns,
         order_event(|values| values[TENANT] = None),
@@ -169,22 +181,25 @@ fn hashing_the_key_parts_gives_the_routed_ordering_key() {
     );
 }
 
+/// An event from `pg_logical_emit_message` has its aggregate and payload in a JSON object. This message's content is not JSON.
 #[test]
 fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     let text = "source: {postgres: {url: x, messages: [{prefix: shop}]}}";
-    let file = None;
-    let config = Config::parse(text, file, &|_| None).unwrap();
+    let config_path = None;
+    let config = Config::parse(text, config_path, &|_env_variable| None).unwrap();
     let message = LogicalMessage {
         is_transactional: true,
+        // The LSN is arbitrary.
         lsn: Lsn::new(7),
         prefix: bytes::Bytes::from_static(b"shop"),
+        // `Err` would mean that the source has discarded the content for its size.
         content: Ok(bytes::Bytes::from_static(b"no object")),
     };
     let row = LogicalMessages::new(&config.source.postgres().unwrap().messages)
         .decode(&message, &transaction());
     let mut router = Router::new(&config);
     let row = row.unwrap();
-    // An empty list of parts stands for every key of the message's prefix.
+    // The message could belong to any ordering key among the messages with its prefix, which an empty list expresses.
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = expect_poison(&mut router, row);
     assert_eq!(
@@ -193,6 +208,7 @@ fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     );
 }
 
+/// A deep copy lets an event stay in memory without keeping the source's whole read buffer alive.
 #[test]
 fn a_deep_copy_has_equal_values_in_another_buffer() {
     let row = order_event(|_| {});
