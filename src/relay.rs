@@ -8,6 +8,15 @@
 //!
 //! This folder depends on no particular database. A database's backend implements the contracts in [`backend`], [`source`],
 //! [`store`] and [`resend`].
+//!
+//! | Other module | Responsibility |
+//! |---|---|
+//! | [`report`] | The state, status and recent history that a relay reports about itself |
+//! | [`parked`] | The types in which the core, the stores and the commands exchange parked events |
+//! | [`receipt`] | Packs receipts into the batches in which they are stored |
+//! | [`control`] | Carries an operator's requests, such as to retry or skip parked events, to the running session |
+//! | `stop` | The signal with which the process stops a relay, on shutdown or before a reload |
+//! | `standby` | Reports the relay's state, and tests its brokers, while another instance owns the stream |
 
 pub mod report;
 pub mod parked;

@@ -29,17 +29,22 @@ pub trait Backend {
     /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
 
-    /// Returns whether no process is reading the stream, and the log that the server retains for it exceeds the WAL budget.
+    /// Returns whether no process is reading the stream, and the server retains more WAL for it than `wal_budget` allows.
+    ///
+    /// A relay whose only sink cannot connect normally leaves the stream to another instance. If this returns `true`, it starts
+    /// anyway, so that it can park events and release the WAL. The default suits a database that retains no log for the relay.
     async fn is_over_budget(&self, _config: &Config) -> Result<bool, Failure> {
         Ok(false)
     }
 
-    /// Takes ownership of the stream, and fences the previous owner. It may wait for that owner to release the stream, and is
-    /// cancel-safe.
+    /// Takes ownership of the stream, and fences the previous owner, which can then no longer write to the store. This method
+    /// may wait for that owner to release the stream. It is cancel-safe.
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<Self::Source>, Failure>;
 
-    /// Closes a source that has ended with `failure`. Returns the best explanation of the failure, and also a
-    /// [`RecurringFailure`] if it is likely to recur at the same position.
+    /// Closes a source that has ended with `failure`. `settled` says how far the session had come.
+    ///
+    /// Returns the failure to report, which is `failure` itself unless the backend finds a better explanation. The second value
+    /// is set if the next session is likely to fail at the same position.
     async fn close_failed_source(
         &mut self,
         config: &Config,
@@ -74,7 +79,8 @@ pub struct OpenContext<'a, S = SourceConfig> {
     pub metrics: &'a Arc<Metrics>,
     /// Records the recent history that the web UI shows, such as the activity log.
     pub journal: &'a Journal,
-    /// Whether an earlier session ended with a [`RecurringFailure`] whose position no stream has passed yet.
+    /// Whether the relay is still halted by a [`RecurringFailure`] of an earlier session, because no session has read past its
+    /// position since. The status should then keep showing the halt, and not a normal start.
     pub has_recurring_failure: bool,
     /// While `open` waits for another process to release the stream, it sends here the state that the status should show. It
     /// sends [`State::Starting`] once this relay owns the stream and is preparing the session.
@@ -146,10 +152,11 @@ pub struct Stream<S> {
 pub enum Storage {
     /// Events can be parked. The value describes what the store holds at the start of the session.
     Ready(StoreContent),
-    /// The stream ends with the process, so stored events could never be found again, and rejected events are held in memory.
-    /// The failure is the error that an operator's requests about parked events receive.
+    /// The stream ends with the process, as with a temporary replication slot. No later process could find its parked events,
+    /// so rejected events are held in memory. An operator's requests about parked events are answered with this failure.
     Ephemeral(Failure),
-    /// The stream is durable, but its store cannot be used until an operator acts. Rejected events halt the relay.
+    /// The stream outlives the process, but its store cannot be used until an operator fixes this failure. Rejected events
+    /// cannot be parked, so they halt the relay.
     Unavailable(Failure),
 }
 

@@ -5,6 +5,8 @@
 //!
 //! The session first *accepts* a request, and answers it later. A request that times out before it is accepted is never
 //! executed.
+//!
+//! In the fixes of errors, `STATUS` and `PARKED_LIST` display as the commands `pgoutbox status` and `pgoutbox parked list`.
 
 use std::time::Duration;
 
@@ -16,7 +18,8 @@ use super::parked::ParkedFilter;
 use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 
-/// Limits the time from sending a request to its answer. It is shorter than the HTTP endpoint's limit for a connection.
+/// Limits the time from sending a request to its answer. It is shorter than the time after which the HTTP endpoint closes a
+/// connection, so that the operator still receives the timeout as an error message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The capacity of the request channel. While it is full, further senders wait.
@@ -26,7 +29,8 @@ const MAX_QUEUED_REQUESTS: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ParkedRequest {
-    /// Write the state that is only in memory to the store, so that a command that reads the store sees all of it.
+    /// Write what the relay knows about undelivered events only in memory to the store, so that a command such as
+    /// `pgoutbox parked list`, which reads the store, is up to date.
     Refresh,
     /// Retry the selected events immediately, without waiting for their backoff.
     Retry(ParkedFilter),
@@ -39,7 +43,8 @@ pub enum ParkedRequest {
     },
     /// Check the store for a resend that an operator has just submitted.
     Resend,
-    /// Count the events in memory that match the filter's event IDs and table. This changes nothing.
+    /// Count the events in memory that match the filter's event IDs and table. This changes nothing. `pgoutbox trace` uses it
+    /// to show whether an event is in flight or waiting.
     Locate(ParkedFilter),
 }
 
@@ -51,7 +56,8 @@ pub struct ParkedAnswer {
     pub events: u64,
     /// The number of ordering keys of those events. Each event without a key counts as one.
     pub keys: u64,
-    /// For `Skip`, the number of skipped events that a broker may have stored, or may still store.
+    /// For `Skip`, the number of skipped events that were already sent without an acknowledgement. A broker may have stored
+    /// them, so consumers may receive them despite the skip.
     #[serde(skip_serializing_if = "is_zero")]
     pub in_doubt: u64,
     /// For `Locate`, the number of matching events that were rejected, or wait behind a rejected event.
@@ -77,6 +83,8 @@ impl ParkedError {
         Self { error: failure.to_string(), fix: failure.known_fix().map(str::to_owned) }
     }
 
+    /// Converts the response back to a failure. The original class is not transmitted, so the failure is *definite*, which
+    /// means that it is not retried.
     pub fn into_failure(self) -> Failure {
         let failure = Failure::definite(self.error);
         match self.fix {
@@ -98,7 +106,8 @@ impl ParkedRequest {
                 .fix("select events with --id, --table, --key, --to or --cause, or use --all"));
         }
         match self {
-            // The commands that the relay suggests contain the placeholder `WHY`, which the operator must replace.
+            // The skip commands that the relay suggests have `WHY` as a placeholder for the reason. Reject one that was copied
+            // without filling it in.
             Self::Skip { reason, .. } if matches!(reason.trim(), "" | "WHY") => {
                 Err(Failure::configuration("a reason is required to skip events")
                     .fix("give a reason, such as `--reason 'test order'`"))
@@ -195,6 +204,7 @@ impl RequestReceiver {
 mod tests {
     use super::*;
 
+    /// An answer with arbitrary counts.
     const ANSWER: ParkedAnswer = ParkedAnswer { events: 2, keys: 1, in_doubt: 0, waiting: 0 };
 
     fn everything() -> ParkedFilter {

@@ -15,19 +15,32 @@
 //! During an *outage*, no sink accepts events. If the window fills, a *lookahead* reads on without keeping the events, and
 //! sends a few as *probes* to find a destination that works. A *live* event is one from the stream, and not from a resend.
 //!
+//! The events of an outage normally stay in the WAL. Once the slot retains more than the configured *WAL budget*, they are
+//! parked instead, so that their position can be confirmed and the WAL released.
+//!
 //! | Module | Responsibility |
 //! |---|---|
 //! | [`intake`] | Tracks the open transaction, and numbers and routes new events |
 //! | [`dispatch`] | Holds the events that are queued for a sink or in flight, which [`order`] keeps in order per lane |
 //! | [`parking`] | Keeps held and parked events in [`queues`], issues store jobs, and handles operator requests |
-//! | [`overlap`] | Tracks the keys whose events the stream repeats after a backfill |
+//! | [`overlap`] | Tracks the keys whose backfilled events must be sent again, because an older event followed them in the stream |
 //! | [`lookahead`] | Reads past a full window during an outage |
 //! | [`pressure`] | Decides whether an outage parks events so that the source can release its WAL, and how many |
-//! | [`resend`] | Handles the events being resent, and the live events that wait for them |
+//! | [`resend`] | Executes the orders of the backend's task that runs a resend |
+//! | [`resending`] | Tracks the keys being resent, and the live events that wait for them |
+//! | [`resent`] | Reports the outcome of each resent event to the backend's task |
 //! | [`shutdown`] | Records whether and why the session is draining, and until when |
 //! | [`doubts`] | Remembers the unacknowledged events that a broker may have stored |
 //! | [`ack`] | Computes the position up to which all events are settled |
 //! | [`recorder`] | Delays the confirmation of that position until its receipts are stored |
+//! | [`budget`] | Limits the rate of retries with a token bucket. It is unrelated to the WAL budget |
+//! | [`unconfirmed`] | Estimates the age of the oldest unconfirmed event |
+//! | [`unsettled`] | Defines the type of a routed event that is queued or in flight |
+//! | [`interface`] | Defines the inputs and effects that the driver and the core exchange |
+//! | [`pipeline`] | Holds the state that outlives a session, such as the router and the sinks |
+//! | [`context`] | Bundles the session's state that these modules share, as `cx` |
+//! | [`saboteur`] | Reorders, alters or invents events if a test has enabled that sabotage |
+//! | [`status`] | Derives the status that the core publishes |
 
 mod ack;
 mod budget;
@@ -92,17 +105,20 @@ const REOPEN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Core<'a> {
-    /// The state that all parts of the core share, such as the time, the acks, the receipts and the [`Pipeline`].
+    /// The state that all parts of the core share. It includes the time, the [`Pipeline`], `acks`, which tracks the settled
+    /// events, and `receipts`, which collects their receipts until they are stored.
     cx: Context<'a>,
     intake: Intake,
     /// Manages the held and parked events.
     parker: Parker,
-    /// The condition that the source reported with the last tick.
+    /// What the source reported about itself with the last tick. Its `log` gives the end of the WAL and the WAL budget, and is
+    /// `None` for a source without them.
     health: Health,
     /// The delivery outcomes that are collected from the sinks' reports. It is a field only to reuse its allocations.
     outcomes: Outcomes,
     timeouts_checked_at: Instant,
-    /// Estimates the age of the oldest unconfirmed event, so that a sink does not retire a topic that may get redeliveries.
+    /// Estimates the age of the oldest unconfirmed event. The Kafka sink *retires*, or stops tracking, a topic that has been
+    /// idle for long. It needs this age to keep the topics whose events a restart would send again.
     unconfirmed_age: UnconfirmedAge,
 }
 
@@ -117,14 +133,16 @@ impl<'a> Core<'a> {
         mut storage: Storage,
         now: Now,
     ) -> Self {
-        // The store provides the state that carries over from earlier sessions: how often `recover` has requested each table's
-        // rows again, the keys that are repeated after a backfill, and the *deferred* tables, whose parked events are not
-        // retried yet because unread rows may precede them.
+        // The store provides the state that carries over from earlier sessions.
         let session_start = match &mut storage {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
         };
+        // `recoveries` counts how often `pgoutbox recover` has requested each table's rows again. A sink puts the count into
+        // its deduplication IDs, so that its receiver does not discard those rows as duplicates.
         pipeline.dispatch.begin_session(&session_start.recoveries);
+        // After a backfill, the stream can contain events that the backfill has sent. They are normally omitted. For the
+        // `repeated_keys` they are sent again, because an older event has followed them, and the newest must arrive last.
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         // Show in the metrics that this instance reads the source.
@@ -133,6 +151,7 @@ impl<'a> Core<'a> {
         let stores_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
         let mut cx = Context::new(pipeline, start, stores_receipts, now);
         Self {
+            // The parked events of `deferred_tables` are not retried in this session, because unread rows may precede them.
             parker: Parker::new(&mut cx, start, storage, session_start.deferred_tables),
             cx,
             intake: Intake::default(),
@@ -152,8 +171,10 @@ impl<'a> Core<'a> {
                 // Another instance has taken over. The failure is transient, because the next session simply stands by.
                 self.disconnect(Failure::transient(failure.to_string()));
             }
+            // The store has written a batch of receipts.
             Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
-            // This can arrive after the session has ended, so it must not send anything.
+            // The store's writes up to `position` are durable, so the events that they parked can be confirmed. This answer can
+            // arrive after the session has ended, so return before `advance`, which would send events.
             Input::Store(StoreAnswer::Durable(position)) => {
                 self.cx.acks.on_durable(position);
                 self.confirm(effects);
@@ -164,6 +185,7 @@ impl<'a> Core<'a> {
             Input::Request(request) => self.parker.on_request(&mut self.cx, request, effects),
             Input::Batches(batches) => self.on_batches(batches),
             Input::Tick(health) => self.on_tick(health, effects),
+            // The time in `effects.wake_at` has come, and `advance` does the work that is due.
             Input::Wake => {}
             Input::Stop => self.drain(Drain::Stop, self.cx.pipeline.limits.grace_period, effects),
             Input::SourceEnded(failure) => {
@@ -171,7 +193,8 @@ impl<'a> Core<'a> {
                 self.drain(Drain::SourceLost(failure), LOST_SOURCE_GRACE, effects);
             }
             Input::Disconnect(failure) => self.disconnect(failure),
-            // This batch arrives after the session has ended. Its events are not sent, but its positions may be confirmed.
+            // This batch arrives after the session has ended. Its events are left for the next session, but the positions
+            // before its first event can still be confirmed.
             Input::FinalBatch(batch) => {
                 self.intake.accept_positions(&mut self.cx, batch);
                 self.confirm(effects);
@@ -181,19 +204,21 @@ impl<'a> Core<'a> {
         self.advance(effects);
     }
 
-    /// Sets the time from which another process may own the stream, so that nothing may be sent. `None` sets no limit.
+    /// Sets the time at which this instance's ownership of the stream expires. Nothing is sent from then on, because another
+    /// instance may have taken over. `None` sets no limit.
     pub fn set_owned_until(&mut self, deadline: Option<Now>) {
         self.cx.owned_until = deadline;
     }
 
-    /// Returns whether the core can take another batch. A lookahead keeps no events, so it ignores the limit on their number.
+    /// Returns whether the core can take another batch. It cannot while too many receipts await storing, or while the window has
+    /// its maximum number of events. The second limit does not apply to a lookahead, which keeps no events.
     pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
             && !self.cx.receipts.is_full()
             && (self.is_looking_ahead() || !self.parker.is_at_event_limit(&self.cx))
     }
 
-    /// Returns whether a lookahead is under way. The next session must then read its batches again.
+    /// Returns whether a lookahead is under way. It discards the batches that it reads, so the next session must read them again.
     pub fn is_looking_ahead(&self) -> bool {
         self.intake.is_looking_ahead()
     }
@@ -233,13 +258,15 @@ impl<'a> Core<'a> {
         self.cx.acks.events_since_oldest_unsettled()
     }
 
-    /// Returns whether everything that the source has sent is settled, and nothing was discarded for the next session to read.
+    /// Returns whether everything that the source has sent is settled. That is not so if events were discarded, as by a
+    /// lookahead, and left for the next session to read.
     pub fn is_idle(&self) -> bool {
         self.redeliveries() == 0 && !self.intake.has_discarded()
     }
 
-    /// Whether parked events are stored, but may be confirmed only after a further [`Input::FinalBatch`] or
-    /// [`StoreAnswer::Durable`].
+    /// Returns whether a confirmation waits only for its barrier, that is, for the write that parked its events to be durable.
+    /// The core learns of that from [`StoreAnswer::Durable`], or when the stream passes the write's position. After the session
+    /// has ended, the latter takes an [`Input::FinalBatch`].
     pub fn awaits_barrier(&self) -> bool {
         self.cx.acks.awaits_barrier()
     }
@@ -270,9 +297,10 @@ impl<'a> Core<'a> {
     /// Collects the sinks' delivery reports, and settles or holds their events.
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
-        // Two details are collected only on demand: each acknowledged event while a resend needs it, and the destinations
-        // that have accepted an event while rejected events are waiting.
+        // Two lists are filled only on demand. A resend needs the individual acknowledgements, to report on its events.
         outcomes.collects_acks = cx.resending.reporter.needs_acks();
+        // The parker groups the waiting keys by destination, and remembers each destination's rejections until it accepts an
+        // event. While it remembers any, it needs the list of destinations that have accepted one.
         outcomes.collects_accepting_destinations = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
             &cx.pipeline.router,
@@ -280,6 +308,7 @@ impl<'a> Core<'a> {
             &mut cx.receipts,
             cx.now,
         );
+        // RabbitMQ had no queue for these events, and their route is configured to drop them.
         let dropped_as_unroutable = std::mem::take(&mut outcomes.unroutable);
         cx.pipeline.metrics.events_unroutable.inc_by(dropped_as_unroutable);
         parker.on_outcomes(cx, outcomes);
@@ -293,10 +322,12 @@ impl<'a> Core<'a> {
         self.parker.update_pressure(&mut self.cx, self.health.log);
         let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
         if self.intake.is_looking_ahead() {
-            // A session that looks ahead cannot confirm, so parking would release no WAL. Allow no bytes to be parked.
+            // A session that looks ahead cannot confirm, so parking would release no WAL. `allowance` is the number of bytes
+            // that may be parked for the WAL budget until the next tick.
             pressure.allowance = 0;
         }
-        // A sink's startup failure is obsolete once every sink reports its own state.
+        // `startup_failure` says why the sink could not connect when the relay started. It is obsolete once every sink has
+        // found out for itself whether its broker is reachable.
         if startup_failure.is_some()
             && dispatch.sinks().all(|sink| sink.is_unreachable() || sink.is_connected())
         {
@@ -313,10 +344,13 @@ impl<'a> Core<'a> {
         let unconfirmed_age = self.unconfirmed_age.upper_bound(self.cx.now.instant);
         self.cx.pipeline.dispatch.set_unconfirmed_age(unconfirmed_age);
 
-        // When a topic gains partitions, keys move to other lanes. To keep their order, the session must drain first.
+        // When a topic gains partitions, keys move to other lanes. To keep their order, the new lanes are used only after the
+        // session has drained, which `has_new_lanes` triggers below. This sabotage switches to them at once.
         if sabotage::active(Fault::SwitchLanesEarly) {
             self.cx.pipeline.dispatch.apply_new_lanes();
         }
+        // Intake needs a new session when it meets a backfilled event that an operator may have skipped, because only a fresh
+        // read of the store shows that. The source needs one when, for example, a backfill starts or ends.
         if self.is_running()
             && (must_reread
                 || self.intake.needs_reopen()
@@ -338,15 +372,19 @@ impl<'a> Core<'a> {
             return intake.is_looking_ahead();
         }
 
+        // A lookahead confirms nothing, and so releases no WAL. Abandon it if the WAL budget now calls for parking all events in
+        // memory. `pressure` limits how often that happens, because each new session decodes the WAL again.
         if intake.is_looking_ahead()
             && health.log.is_some_and(|log| cx.pipeline.pressure.try_abandon_lookahead(log))
         {
             return true;
         }
 
-        // Look ahead only if parking could get the stream past the full window, and nothing is about to free the window anyway.
-        // Parking for the WAL budget would free it, and so would dead letters, which are parked even during an outage.
+        // If a probe finds a working destination, the held events must be parked to make room for its events. A lookahead is
+        // therefore useful only if they can be parked, which `can_make_room` checks. It is unnecessary if the window is about
+        // to be freed anyway: by parking for the WAL budget, or by parking dead letters, which happens even during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
+        // Parking for the WAL budget has a cap in bytes. `fits_cap` says that all events in memory may be parked within it.
         let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
         if may_probe
             && !wal_budget_parks_all
@@ -368,6 +406,7 @@ impl<'a> Core<'a> {
     /// Handles the timeouts of held events, and releases the live events that have waited too long for a resend of their key.
     fn check_timeouts(&mut self) {
         self.timeouts_checked_at = self.cx.now.instant;
+        // The sweep parks the events that have been held long enough, and schedules retries.
         self.parker.sweep(&mut self.cx);
         let overdue = self.cx.resending.release_overdue(self.cx.now.instant);
         self.parker.release_live(&mut self.cx, overdue);
@@ -403,7 +442,7 @@ impl<'a> Core<'a> {
         self.parker.retry_due(&mut self.cx);
         self.parker.take_jobs(&mut effects.store_jobs);
 
-        // Once the source is lost, the next session reads again what has not been sent.
+        // Send nothing once the source is lost or the ownership has expired. The next session reads the unsent events again.
         let load = self.current_load();
         let next_flush_at =
             if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
@@ -425,10 +464,13 @@ impl<'a> Core<'a> {
     /// Classifies the current load, by which the dispatcher decides how long events may wait to form larger batches.
     fn current_load(&self) -> Load {
         if !self.is_running() || self.parker.is_half_full(&self.cx) {
+            // Waiting would stall the shutdown, or the source, because the window is filling up.
             Load::Urgent
         } else if self.intake.has_backlog(self.cx.now.instant) {
+            // The events are already late, so throughput matters more than latency.
             Load::Backlog
         } else {
+            // The relay is keeping up, so latency matters.
             Load::Live
         }
     }
@@ -442,6 +484,7 @@ impl<'a> Core<'a> {
         effects.confirm =
             self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
 
+        // Record how far the stream has been read by now. Such samples later show how long ago an unconfirmed event was read.
         let acks = &self.cx.acks;
         let sample = StreamSample {
             taken_at: now,
@@ -454,8 +497,10 @@ impl<'a> Core<'a> {
     /// Returns the position up to which all events are settled.
     fn settled_position(&self) -> Position {
         if sabotage::active(Fault::ConfirmEarly) {
+            // This sabotage treats everything that was read as settled.
             self.cx.acks.received()
         } else {
+            // This is the position that *may* be confirmed, once its receipts are stored.
             self.cx.acks.confirmed()
         }
     }
@@ -466,12 +511,13 @@ impl<'a> Core<'a> {
         let is_writing = if self.cx.shutdown.is_stopping() {
             self.parker.has_pending_writes(&self.cx)
         } else {
-            // Wait only for the removal of delivered events from the store, because the next session would repeat them.
+            // A new session follows, so wait only until the delivered events are removed from the store. That session would
+            // otherwise find them still parked, and send them again.
             self.is_connected() && self.parker.queues().has_pending_removal()
         };
         let is_storing_receipts = self.is_connected() && !self.cx.receipts.is_idle();
-        // No acknowledgement is expected for events that only probe an open circuit breaker. Only a stop waits for them, so
-        // that they can be parked.
+        // `has_only_probes` refers to the events that test a failing destination whose circuit breaker is open, and not to a
+        // lookahead. They are unlikely to be acknowledged, so only a stop waits for them, in order to park them.
         let is_sending = |sink: &dispatch::SinkDispatcher| {
             sink.unsettled_count() > 0
                 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
@@ -490,10 +536,12 @@ impl<'a> Core<'a> {
         if self.cx.pipeline.limits.on_halt != OnHalt::Exit {
             return None;
         }
+        // Intake has a reason if the source itself has halted. Any other halt shows in the relay's state.
         if let Some(failure) = self.intake.halt_reason() {
             return Some(failure.clone());
         }
         let State::Halted { reason, fix } = self.status().state() else { return None };
+        // A *definite* failure is one that retrying cannot fix.
         let mut failure = Failure::definite(reason);
         if let Some(fix) = fix {
             failure = failure.fix(fix);

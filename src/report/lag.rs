@@ -15,15 +15,18 @@ pub struct LagReport {
     /// The error message if the latest sample failed. The other fields then keep their values from `looked_at`.
     pub failure: Option<String>,
     /// The relay's lag, if it is known. With PostgreSQL, it is the age of the oldest unconfirmed WAL or unprocessed row. With
-    /// Cassandra, it is how far the relay's read position is behind the present, not counting the configured read delay.
+    /// Cassandra, which is read in time order, it is how far the relay is behind the present. That excludes the setting `delay`,
+    /// which is the age that a row must reach before the relay reads it.
     pub lag_seconds: Option<f64>,
-    /// The rows that the relay has missed. It is set only with Cassandra, once the first audit has run.
+    /// The rows that the relay has missed. It is set only with Cassandra, once the first search for such rows has run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unread: Option<UnreadStatus>,
 }
 
-/// The result of an audit for Cassandra rows that the relay will never read, because the writers and the relay's
-/// configuration disagree. A *bucket* is a partition of the Cassandra outbox table.
+/// The result of the Cassandra backend's audit, which searches for rows that the relay will never read.
+///
+/// The relay reads only the *buckets*, or partitions of the outbox table, in which its configuration expects rows. It misses
+/// a row that an application writes to any other bucket.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct UnreadStatus {

@@ -13,7 +13,8 @@ use crate::relay::parked::{ParkedState, may_skip};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedEventSummary {
     pub id: String,
-    /// Whether the event is parked, halts the relay, is a dead letter, or was skipped.
+    /// Whether the event awaits a retry, is a dead letter, or was skipped. It can also be halting the relay, if its route is
+    /// configured to halt on a rejection.
     pub fate: ParkedState,
     /// The sink's name, or `None` if the event has no route.
     pub sink: Option<String>,
@@ -21,6 +22,7 @@ pub struct ParkedEventSummary {
     /// The values that form the ordering key, joined with `/`. It is `None` for an event without a key.
     pub key: Option<String>,
     pub event_type: Option<String>,
+    /// The database schema of `table`.
     pub schema: String,
     pub table: String,
     pub commit_lsn: Lsn,
@@ -38,6 +40,7 @@ pub struct ParkedEventSummary {
     pub last_tried_at: Option<Timestamp>,
     pub parked_at: Timestamp,
     pub skipped_at: Option<Timestamp>,
+    /// The name of the operator who skipped the event.
     pub skipped_by: Option<String>,
     pub skip_reason: Option<String>,
     /// The size of the event's row.
@@ -51,8 +54,9 @@ impl ParkedEventSummary {
     /// Returns whether to suggest skipping the event. That helps only if the event itself is the problem, rather than its
     /// destination or an earlier event.
     pub fn may_be_skipped(&self) -> bool {
+        // `may_skip` judges a `Failure` by its class and code, so one is rebuilt here with an empty message. The summary records
+        // only whether the class was `Poison`, and `Fixable` substitutes for any other class.
         let class = if self.is_poison { FailureClass::Poison } else { FailureClass::Fixable };
-        // The decision depends only on the failure's class and code, so the message can be empty.
         let mut failure = Failure::new(class, "");
         if let Some(code) = &self.code {
             failure = failure.code(code);

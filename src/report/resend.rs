@@ -1,7 +1,8 @@
 //! Describes the progress of a resend. The relay stores it, so that the resend can continue after a restart, and
 //! `pgoutbox resend` shows it.
 //!
-//! A resend works through the tables by name, through a table's ordering keys by their hash, and through a key's rows in order.
+//! A resend takes the tables in the order of their names, and a table's ordering keys in the order of their hashes. It sends
+//! each key's rows from oldest to newest.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,14 +32,14 @@ pub struct ResendProgress {
     pub refused: Vec<String>,
     /// The number of keys that were left out because they have parked events.
     pub left_out: u64,
-    /// The number of keys whose resend stopped early: they are incomplete, kept failing, or have an event that violates its
-    /// schema.
+    /// The number of keys whose events could not all be resent. For example, the key was left incomplete, its deliveries kept
+    /// failing, or one of its events violates the route's schema.
     #[serde(skip_serializing_if = "is_zero")]
     pub stopped: u64,
     /// The point after which the resend continues, if it has recorded one.
     pub cursor: Option<ResendCursor>,
-    /// The table name and key hash of the last key of which an event may have been sent. A canceled resend still completes the
-    /// keys up to this one, so that none is left incomplete.
+    /// The furthest key that the resend may have begun to send, as its table's name and its hash. A canceled resend still
+    /// finishes all keys up to this one. Otherwise consumers could be left with an old event as the last one of a key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<(String, i64)>,
     /// The reason why the resend is currently waiting, or `None` if it is not.
@@ -83,6 +84,7 @@ pub struct ResendCursor {
     pub table: String,
     /// The hash of the ordering key.
     pub key: i64,
-    /// The position of the last sent row in the order of the key's rows, or `i64::MAX` if the key is complete.
+    /// The position of the last sent row among the rows of this key, or `i64::MAX` if all of them are sent. Despite the name,
+    /// this is not an event's place in the source's stream.
     pub place: i64,
 }
