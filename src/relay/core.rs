@@ -299,7 +299,7 @@ impl<'a> Core<'a> {
         let Self { cx, parker, outcomes, .. } = self;
         // Two lists are filled only on demand. A resend needs the individual acknowledgements, to report on its events.
         outcomes.collects_acks = cx.resending.reporter.needs_acks();
-        // The parker groups the waiting keys by destination, and remembers each destination's rejections until it accepts an
+        // In `groups`, the parker remembers each destination's rejections until it accepts an
         // event. While it remembers any, it needs the list of destinations that have accepted one.
         outcomes.collects_accepting_destinations = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
