@@ -20,7 +20,10 @@ const MAX_KEYS: usize = 200_000;
 pub(super) struct RepeatedKeys(HashSet<u64, FixedState>);
 
 impl RepeatedKeys {
-    /// Empties the set unless the session continues the same overlap, and adds the keys that the store reports as repeated.
+    /// Empties the set, unless the previous session ended within the overlap and this one continues it.
+    ///
+    /// Then adds `start.repeated_keys`, the keys whose last parked event came from the stream. Such an event may be older
+    /// than one that the backfill has delivered, so its key is repeated too.
     pub(super) fn begin_session(&mut self, start: &SessionStart) {
         if !start.continues_overlap {
             *self = Self::default();
@@ -40,6 +43,7 @@ impl RepeatedKeys {
         }
     }
 
+    /// Whether `key` is repeated, which is assumed of every key once the set is full.
     pub(super) fn contains(&self, key: Option<u64>) -> bool {
         key.is_some_and(|key| self.0.len() >= MAX_KEYS || self.0.contains(&key))
     }
@@ -53,7 +57,9 @@ mod tests {
     fn a_full_set_contains_every_key_until_the_overlap_ends() {
         let mut keys = RepeatedKeys::default();
         (1..=2 * MAX_KEYS as u64).for_each(|key| keys.insert(Some(key)));
+        // Key 0 was never inserted.
         assert!(keys.contains(Some(0)) && keys.0.len() == MAX_KEYS);
+        // By default, a session does not continue the previous overlap.
         keys.begin_session(&SessionStart::default());
         assert!(!keys.contains(Some(1)));
     }

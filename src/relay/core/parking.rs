@@ -4,23 +4,31 @@
 //! ensures that no event overtakes a waiting event of its key. This file decides which events wait and when they are stored.
 //!
 //! - A *live* event comes straight from the source. Its `number` is its sequence number in the session.
+//! - A *queue* is the waiting events of one ordering key in one sink, and a key that has a queue is *blocked*.
 //! - A *group* is the blocked keys that wait for one destination for the same reason.
-//! - To *recall* or *evict* an event is to take it back from its sink before it is sent.
+//! - To *recall* or *evict* an event is to take it back from its sink before it is sent. It is recalled if its key or
+//!   destination is blocked, and evicted if its sink is unreachable or its circuit breaker is open.
 //! - The *replay* is the start of a session, during which the source redelivers events that are already stored.
-//! - A *copy* is a stored row of an event that also stays in memory, such as one that halts the relay.
+//! - A *copy* is a stored row of an event that also stays in memory, such as one that halts the relay. It lets an
+//!   operator list the event, and is deleted once the event is delivered.
 //! - A *barrier* is a position that must be durable on the standbys before a stored event may be confirmed.
+//! - A *request* asks to retry or skip parked events, or for a *refresh*, which only stores the held events and reads
+//!   a summary of the store. To *reconcile* is to update the queues to match that summary.
+//! - In a *total outage*, no destination accepts events. The *allowance* is how many bytes may be parked meanwhile.
+//! - A *catch-up* is the delivery of parked events after their destination has recovered.
 //!
 //! The [`Context`] has the rest of the core's state. Its `acks` track which numbers are settled, and its `pipeline` has the
 //! routes, sinks and limits. `cx.shutdown.is_connected()` says whether the session still has its source.
 //!
 //! | Module | Responsibility |
 //! |---|---|
+//! | [`convert`] | Converts an event between its forms for a sink, for memory and for the store |
 //! | [`rejection`] | Applies the routes' policies to rejected events |
 //! | [`retry`] | Sends waiting events again |
 //! | [`requests`] | Serves operators |
 //! | [`outage`], [`wal_budget`] | Suspend parking during a total outage, until the WAL budget is exceeded |
 //! | [`recall`] | Takes events back from the sinks |
-//! | [`schema_wait`] | Defers the policies until the schemas are refreshed |
+//! | [`schema_wait`] | Holds an event that matches no loaded schema until the schemas are reloaded from the registry |
 //! | [`resends`] | Decides which blocked keys a resend waits for |
 
 mod convert;
@@ -59,7 +67,7 @@ use crate::relay::report::journal::SampledOutcome;
 use crate::relay::store::{ParkOutcome, StoreAnswer, StoreJob};
 use crate::routing::{RoutedEvent, SinkIndex};
 
-/// Limits the warnings about waiting events that changed routes now drop.
+/// A configuration change can make a route drop events that were waiting. That is logged at most this often.
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -71,24 +79,28 @@ pub(super) struct Parker {
     jobs: Vec<StoreJob>,
     /// Stored events that were permanently rejected. The next removal job turns them into dead letters.
     new_dead_letters: Vec<(Place, Refusal)>,
-    /// The operator's request that is being served, or a refresh that the parker has requested itself.
+    /// The request that is being served. It comes from an operator, or is a refresh that the parker has started because
+    /// its queues may no longer match the store.
     request: Option<ActiveRequest>,
-    /// The store must be read again, because it has given new dead letters their own queues, which `queues` lacks.
+    /// The store must be read again. It has moved new dead letters out of their keys' queues, to be sent to a
+    /// dead-letter destination, and `queues` does not know them yet.
     must_reconcile: bool,
     /// Stored events that a broker may already have, so that skipping them may come too late. An earlier session may have
     /// transmitted them, or they were delivered while the skip was running.
     stored_in_doubt: InDoubtEvents,
     /// Something has changed that may allow a retry.
     may_retry: bool,
-    /// An operator may have skipped events in this session.
+    /// An operator has asked to skip events in this session. Intake must then not send a backfilled event a second
+    /// time, because it may be one of those.
     has_skipped: bool,
-    /// The schema and name of each table whose parked events are not retried in this session, because unread rows may precede them.
+    /// The schema and name of each table that may have unread rows which are older than its parked events. Those events
+    /// are not retried in this session, because they would overtake the rows.
     deferred_tables: HashSet<(String, String)>,
     outage: OutageState,
     drop_log: LogLimit,
     /// The start of the session.
     pub(super) opened_at: Instant,
-    /// When the events that wait for a schema refresh were last retried.
+    /// When the events that wait for schemas from the registry were last retried.
     schemas_retried_at: Instant,
 }
 
@@ -106,6 +118,7 @@ impl Parker {
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
         let window = &cx.pipeline.limits;
+        // This limits the memory of the parked events that are loaded from the store for a retry.
         let capacity = LoadCapacity::for_window(window.window_events, window.window_bytes);
         let mut parker = Self {
             queues: Queues::new(limits, capacity, cx.now.instant),
@@ -123,6 +136,7 @@ impl Parker {
             opened_at: cx.now.instant,
             schemas_retried_at: cx.now.instant,
         };
+        // Build the queues from the store's summary. The same update runs after an operator's skip, but there is none here.
         parker.reconcile_without_skips(cx, content);
         parker
     }
@@ -143,15 +157,18 @@ impl Parker {
         into.append(&mut self.jobs);
     }
 
-    /// Counts all events in memory: those held here, those that a resend holds back, and those queued for a sink or in flight.
+    /// Counts all events in memory: those held here, those queued for a sink or in flight, and the live events that wait
+    /// while a resend finishes their key.
     pub(super) fn unsettled_count(&self, cx: &Context<'_>) -> usize {
         self.queues.held_count()
             + cx.resending.held_count()
             + cx.pipeline.dispatch.unsettled_count()
     }
 
-    /// Whether `window.events` is reached. Events that were loaded from the store count toward at most half of it. They have a limit of
-    /// their own, which can exceed a small window, and must not pause the live events of other destinations.
+    /// Whether the window has as many events as the setting `window.events` allows.
+    ///
+    /// Events that were loaded from the store count toward at most half of that. Their own limit can be larger than a
+    /// small window, so they could otherwise fill it, and pause the live events of other destinations.
     pub(super) fn is_at_event_limit(&self, cx: &Context<'_>) -> bool {
         let limit = cx.pipeline.limits.window_events;
         let uncounted = self.queues.loaded_count().saturating_sub(limit / 2);
@@ -169,7 +186,8 @@ impl Parker {
         self.is_at_event_limit(cx) || cx.pipeline.is_out_of_memory()
     }
 
-    /// Whether storing the waiting events would let the stream continue with events that the store has never seen.
+    /// Whether parking the held events would free the window for new events. That requires a store with room, a replay
+    /// that is over, and no event that halts the relay, because such an event has to stay in memory.
     pub(super) fn can_make_room(&self) -> bool {
         let queues = &self.queues;
         self.has_store()
@@ -227,8 +245,10 @@ impl Parker {
     /// The group of the earlier events that must precede this one.
     fn group_of_key(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         let id = QueueId::new(Some(event.sink), event.ordering_key, place);
-        // An event also waits for earlier ones that have no route, and for unreadable logical messages with its prefix.
+        // Even if its own queue is empty, the event may have to wait for another: that of its key's events without a route,
+        // or, if it is a logical message, that of unreadable messages with its prefix, whose keys are unknown.
         self.queues.group_of(id).or_else(|| {
+            // Search for queues that precede `id`. That queue itself has just been checked, so the search ignores it.
             let ignored_queue = id;
             self.queues.predecessor_group(
                 ignored_queue,
@@ -239,7 +259,7 @@ impl Parker {
         })
     }
 
-    /// Holds a live or held event in `group`, or sends it if there is none.
+    /// Holds a live or held event in `group`. A `group` of `None` means that nothing blocks the event, so it is sent.
     fn hold_or_send(&mut self, cx: &mut Context<'_>, event: Unsettled, group: Option<GroupId>) {
         let (Some(group), Some(number)) = (group, event.origin.number()) else {
             cx.send(event);
@@ -248,6 +268,7 @@ impl Parker {
 
         let id = event.queue();
         let RoutedEvent { event: row, destination, .. } = &event.event;
+        // The journal keeps a sample of recent events for the web UI. This event has not failed, so it shows no error.
         let no_reason = "";
         cx.pipeline.journal.sample_event(
             row,
@@ -255,13 +276,14 @@ impl Parker {
             SampledOutcome::Waits,
             no_reason,
         );
+        // If a retry was sending the event, that retry must stop waiting for its outcome.
         self.queues.on_recalled(event.origin, event.place);
         let own_rejection = None;
         let held = convert::to_held_event(cx, event, number, own_rejection, ParkedState::Parked);
         self.queues.hold_behind(id, held, group);
     }
 
-    /// Takes live events that a resend no longer holds back. Each is sent, or held if its key or destination is blocked.
+    /// Takes live events that have waited for a resend to finish their key, and sends those that are not blocked.
     pub(super) fn release_live(&mut self, cx: &mut Context<'_>, events: Vec<Unsettled>) {
         for event in events {
             let group = self.blocking_group(&event.event, event.place);
@@ -277,8 +299,10 @@ impl Parker {
             }
             // The source is not waiting for a stored event. A test can crash the process here, before the row is removed.
             Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieWhileDraining),
+            // Resent events and the lookahead's probes have no sequence number, so no confirmation waits for them.
             Origin::Resent(_) | Origin::Probe => {}
         }
+        // The event was part of a retry, whose success may allow further ones.
         if origin.retry().is_some() {
             self.may_retry = true;
         }
@@ -293,13 +317,14 @@ impl Parker {
 
     /// Drains the sinks' outcomes: settles the delivered events, and holds the rejected ones and those behind them.
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
-        // These entries tell a resend which events have been settled.
+        // `acks` describes the same events as `settled`, with the details that a running resend needs.
         for (origin, key, sink, destination) in outcomes.acks.drain(..) {
             resent::on_ack(cx, origin, key, sink, &destination);
         }
         for (origin, place) in outcomes.settled.drain(..) {
             self.settle(cx, origin, place);
         }
+        // Several rejections in a row block a destination. A delivery resets that count.
         for destination in outcomes.accepting_destinations.drain(..) {
             self.queues.groups.clear_rejections(&destination);
         }
@@ -307,6 +332,7 @@ impl Parker {
             self.retry_destination(cx, sink, &name);
         }
 
+        // An event that is in a lane, or has just returned to one, may now follow a rejected event of its key.
         let must_recall =
             std::mem::take(&mut outcomes.has_requeued_events) || !outcomes.rejected.is_empty();
         for (event, failure, attempts) in outcomes.rejected.drain(..) {
@@ -332,6 +358,7 @@ impl Parker {
         answer: StoreAnswer,
         effects: &mut Effects,
     ) {
+        // `catch_up` only tracks the store's health for the status, whereas the calls on `queues` affect delivery.
         self.queues.catch_up.on_store_answer();
         match answer {
             StoreAnswer::Parked(Ok(outcome)) => self.on_parked(cx, &outcome),
@@ -354,21 +381,24 @@ impl Parker {
             StoreAnswer::RequestApplied(result) => {
                 effects.reply = self.complete_request(cx, result);
             }
-            // The core handles these.
+            // The core itself handles the answers about lost ownership, stored receipts and durability.
             StoreAnswer::Fenced(_) | StoreAnswer::Recorded | StoreAnswer::Durable(_) => return,
         }
         self.may_retry = true;
         self.advance_request(cx);
     }
 
-    /// Settles the events that the store has written, behind the write's barrier, and starts the next write.
+    /// Settles the events that the store has written, and starts the next write. They may be confirmed only once the
+    /// write's barrier is durable.
     fn on_parked(&mut self, cx: &mut Context<'_>, outcome: &ParkOutcome) {
         // The `missing` events are those that the store could not take. They stay unsettled.
         let (settled, bytes) = self.queues.on_written(&outcome.missing, cx.now.instant);
+        // Subtract the write from the allowance.
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some(first) = settled.iter().min()
             && let Some(barrier) = outcome.barrier
         {
+            // Events are confirmed in order, so a barrier on the first one covers them all.
             cx.acks.add_barrier(*first, barrier);
         }
         for number in settled {
@@ -405,7 +435,8 @@ impl Parker {
 
     /// Decides which held events to store now.
     fn flush_mode(&self, cx: &Context<'_>) -> Flush {
-        // The source reads nothing more until its events are settled, and those of an unreachable sink are being evicted.
+        // An *exhausted* source reads nothing more until all its events are settled, as at the end of a backfill. If some
+        // of them are being evicted from an unreachable sink, the usual delay before parking would only stall the source.
         let is_source_waiting = self.outage.is_source_exhausted
             && cx.pipeline.dispatch.sinks().any(SinkDispatcher::is_evicting);
         if cx.shutdown.is_stopping() {
@@ -440,7 +471,8 @@ impl Parker {
         if self.may_write()
             && let Some(places) = self.queues.begin_removal()
         {
-            // A dead letter that is still to be sent to a dead-letter destination gets its own queue in the store.
+            // `letter` is set if the event must still be sent to a dead-letter destination. The store then moves it to a
+            // queue of its own, of which the parker learns only by reading the store again.
             if self.new_dead_letters.iter().any(|(_, rejection)| rejection.letter.is_some()) {
                 self.must_reconcile = true;
             }

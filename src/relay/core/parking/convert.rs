@@ -5,6 +5,9 @@
 //! *rejection record*, a [`Refusal`], sums up all failed attempts of one event. An event is *in doubt* if a broker may have it
 //! without having acknowledged it, which an operator who skips it needs to know. A *queue* is the waiting events of one
 //! ordering key and sink. The context `cx` gives access to the current time, the router and the sinks.
+//!
+//! A dead letter may still have to be sent to a dead-letter destination. Until then, the field `letter` of its
+//! rejection record says where it goes and why.
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ use crate::relay::store::StoreContent;
 use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
 
 /// Converts an event that leaves its sink to wait in memory. `rejection` is `None` if it only waits behind another event.
+/// `state` is the state that its row will have if it is stored.
 pub(super) fn to_held_event(
     cx: &Context<'_>,
     event: Unsettled,
@@ -47,8 +51,10 @@ pub(super) fn to_held_event(
     }
 }
 
-/// Wraps a row as a held event, whose ID and destination the caller must fill in. The row is copied if the memory for
-/// held events allows, so that it does not pin the whole buffer that it was read into.
+/// Wraps a row as a held event, whose ID and destination the caller must fill in.
+///
+/// The row points into a larger read buffer, whose memory `reservation` accounts for. So that this buffer can be freed,
+/// the row is copied if there is room in `held_window`, a separate memory budget for such copies.
 pub(super) fn row_to_held_event(
     cx: &Context<'_>,
     row: OutboxEvent,
@@ -93,8 +99,8 @@ pub(super) fn to_parked_event(
         id: event.id.clone(),
         sink: queue.sink.and_then(|sink| cx.pipeline.dispatch.sink_name(sink)),
         destination: event.destination.clone(),
-        // A dead letter that waits to be sent has a queue of its own, and is stored without its key. That key has
-        // continued, and must not wait for the dead letter after a restart either.
+        // A queue is *keyless* if its single event has no ordering key, or is a dead letter that waits to be sent. Such a
+        // dead letter is stored without its key, or the key's later events would wait for it after a restart.
         key: match state {
             ParkedState::Parked if queue.is_keyless(event.place) => None,
             _ => cx.pipeline.router.key_parts(&event.event, &event.transaction),
@@ -104,8 +110,8 @@ pub(super) fn to_parked_event(
     }
 }
 
-/// If an earlier read of this row is in doubt, records its current place as in doubt too. A row can get a new place when
-/// it is read again, and the store identifies skipped events by place.
+/// Carries an event's in-doubt status over to its current place. A row can get a new place when the source reads it
+/// again. A skip looks up by place which of its events are in doubt, and would otherwise miss this one.
 pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
         sink.in_doubt.add_place_if_in_doubt(&held.event, &held.id, held.place);
@@ -114,8 +120,9 @@ pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
 
 /// Estimates which stored events are in doubt when a session begins at `start`, because the store does not record that.
 ///
-/// A queue that starts with an invalid event has a definite outcome. Every stored event from the oldest other queue on is
-/// assumed to be in doubt.
+/// A queue whose first event was rejected as invalid is ignored, because that outcome is certain. After any other
+/// failure, such as a timeout, the broker may have the event. All stored events from the start of the oldest such queue
+/// onward are therefore assumed to be in doubt.
 pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) -> InDoubtEvents {
     let starts_with_invalid_event = |queue: &ParkedQueueSummary| {
         queue.refusal.as_ref().is_some_and(|rejection| rejection.failure.is_caused_by_event())
@@ -124,7 +131,8 @@ pub(super) fn stored_events_in_doubt(content: &StoreContent, start: Position) ->
 
     let mut in_doubt = InDoubtEvents::default();
     if let Some(first) = other_queues.map(|queue| queue.first).min() {
-        // Each stored event either precedes `start`, or is listed as one that the source may redeliver.
+        // Find an upper bound for the places of all stored events. Each either precedes `start`, which `next_row_place`
+        // converts to a place, or is in `content.kept`, the list of stored events that the source may redeliver.
         let redeliverable = content.kept.iter().map(|(place, _)| *place);
         let last = redeliverable.fold(start.next_row_place(), Place::max);
         in_doubt.add_range(first, last);
@@ -167,7 +175,8 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
 /// The real key of such a message is unknown, so every later message with its prefix must wait for it.
 pub(in crate::relay::core) fn message_prefix_key(event: &RoutedEvent) -> Option<u64> {
     let shape = &event.event.shape;
-    // A logical message has no schema, and has its prefix in place of a table name.
+    // A logical message has no schema, and has its prefix in place of a table name. Hashing it without any key values
+    // gives one key for the whole prefix.
     shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]))
 }
 
@@ -176,6 +185,7 @@ pub(in crate::relay::core) fn message_prefix_key(event: &RoutedEvent) -> Option<
 pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
     if event.is_unreadable_message {
+        // This is the same hash as in `message_prefix_key`.
         Some(ordering_hash(&shape.schema, &shape.table, &[]))
     } else {
         event.ordering_key
@@ -190,6 +200,7 @@ pub(super) fn failure_cause(cx: &Context<'_>, event: &RoutedEvent, failure: Fail
         failure,
         event_id: String::from_utf8_lossy(&event.id).into_owned(),
         since: cx.now.wall,
+        // `age` is how long this very event has been failing. The caller sets it if the event was attempted.
         age: None,
     }
 }
@@ -209,7 +220,8 @@ pub(super) fn rejection_record(earlier: Option<&Refusal>, cause: &Cause, attempt
     }
 }
 
-/// Builds the rejection record that identifies an event as a dead letter which has not been attempted yet.
+/// Builds the first rejection record of an event that is about to be sent to its dead-letter destination. That delivery
+/// has not failed, so the record has a placeholder failure, and only serves to identify the event as a dead letter.
 pub(super) fn dead_letter_record(
     cx: &Context<'_>,
     letter: &RoutedEvent,

@@ -1,7 +1,7 @@
 //! Recognizes a total outage, in which no destination accepts events, and suspends parking while it lasts.
 //!
-//! Parking lets other events pass a failing destination. In an outage none could, so the events stay in the source
-//! instead of being copied to the database, until the [WAL budget](crate::relay::core::pressure) is exceeded.
+//! Parking lets the events for healthy destinations pass those for a failing one. A total outage has no healthy
+//! destination, so the events stay in the source until the [WAL budget](crate::relay::core::pressure) is exceeded.
 //! Meanwhile the [`lookahead`](crate::relay::core::lookahead) reads past the full window, and sends a few events as
 //! *probes* to find a healthy destination.
 //!
@@ -26,30 +26,35 @@ pub(super) struct OutageState {
     /// Whether there was an outage at the last call of [`Parker::track_outage`].
     is_active: bool,
     grace_period_ends_at: Option<Instant>,
-    /// No later event can be read until the held ones are stored, so they are parked despite the outage.
+    /// No probe can be read until the held events are stored, because they take the memory that the lookahead needs or
+    /// because the source is exhausted. They are then parked despite the outage.
     is_starved: bool,
-    /// The source reads nothing more until all its events are settled.
+    /// The source reads nothing more until all its events are settled, as at the end of a backfill.
     pub(super) is_source_exhausted: bool,
     /// The probes that failed because of their destination. They stay here until the lookahead takes them for a retry.
     pub(super) rejected_probes: Vec<Unsettled>,
 }
 
 impl Parker {
+    /// Whether there is a total outage right now.
     pub(in crate::relay::core) fn is_outage(&self, cx: &Context<'_>) -> bool {
         cx.pipeline.dispatch.sinks().all(|sink| self.why_unavailable(cx, sink).is_some())
     }
 
-    /// Why a sink accepts no events, or `None` if it may. A sink that is neither unreachable nor stalled is presumed to work.
-    /// It is *stalled* if it has acknowledged nothing for a while, since one of its destinations began to fail.
+    /// Why a sink accepts no events, or `None` if it is presumed to work because it is neither unreachable nor stalled.
+    /// A sink is *stalled* if a destination has failed after the sink's last acknowledgement, which was a while ago.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
         sink: &'a SinkDispatcher,
     ) -> Option<&'a Failure> {
         if !sink.is_unreachable() && !sink.breakers.is_stalled(cx.now.instant) {
-            // A sink that could not connect at startup may not have reported its state yet.
+            // `startup_failure` is normally `None`. It is set if the relay's only sink could not connect at startup, and
+            // has not reported itself as reachable or unreachable yet.
             return cx.pipeline.startup_failure.as_ref();
         }
+        // Prefer the sink's own report. Otherwise, search the failures of the events that wait for this sink for one that
+        // means "unavailable" rather than "rejected".
         let mut failures =
             self.queues.groups.failing_causes(sink.index).map(|cause| &cause.failure);
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
@@ -82,12 +87,15 @@ impl Parker {
         self.outage.is_active = is_outage;
         if was_outage && !is_outage {
             self.outage.grace_period_ends_at = Some(cx.now.instant + RECOVERY_GRACE_PERIOD);
+            // Waiting keys are grouped by their failure, and each group has a backoff. End all of those backoffs.
             self.queues.groups.retry_now(cx.now.instant, |_| true);
         }
     }
 
-    /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no limit. An operator's
-    /// skip request lifts the limit, because it selects its events in the store.
+    /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no limit.
+    ///
+    /// There is no limit while an operator's request to skip events is pending. That request searches the store, so the
+    /// held events must be written there first.
     pub(super) fn outage_allowance(&self, cx: &Context<'_>) -> u64 {
         let is_recovering =
             self.outage.grace_period_ends_at.is_some_and(|until| cx.now.instant < until);

@@ -2,12 +2,13 @@
 //!
 //! An event is *recalled* if its key or destination is blocked, and *evicted* if its sink is unreachable or its circuit
 //! breaker is open. Either way, it then waits in memory or in the store. The parker does this after rejections, and
-//! periodically. A *probe* is an event that stays queued to test whether a failing destination has recovered. There is *WAL
-//! pressure* when waiting events must be parked because the slot's lag exceeds its budget.
+//! periodically. A few retried events stay queued as *test events*, to show when their destination has recovered. There is
+//! *WAL pressure* when waiting events must be parked because the slot's lag exceeds its budget.
 //!
 //! The *parker* is the part of the core that holds and parks events. An event's `origin` says where it came from: directly
-//! from the source (`Live`), from memory or the store for a retry (`Held`, `Stored`), from the lookahead (`Probe`), or from
-//! a resend, which knows it by a *ticket*. A *group* is the keys that wait for one destination for the same reason.
+//! from the source (`Live`), from memory or the store for a retry (`Held`, `Stored`), or from a resend, which knows it by a
+//! *ticket*. A `Probe` comes from the lookahead, which reads past a full window to find a healthy destination during a
+//! *total outage*, when no sink accepts events. A *group* is the keys that wait for one destination for the same reason.
 
 use super::Parker;
 use super::rejection::FailureOrigin;
@@ -23,7 +24,9 @@ impl Parker {
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             let queues = &self.queues;
+            // The reporter tracks the events that an operator's resend has handed to the sinks.
             let resend = &cx.resending.reporter;
+            // Skip the scan of the sink's events if none of them could have a reason to wait.
             if queues.is_empty() && !sink.has_blocked_destinations() && resend.in_flight() == 0 {
                 continue;
             }
@@ -42,20 +45,24 @@ impl Parker {
         }
     }
 
-    /// Makes a recalled event wait. `reason` is the failure of its destination, or `None` if the event only has to wait
-    /// behind an earlier one of its key.
+    /// Decides what becomes of a recalled event. `reason` is the failure of its destination, or `None` if the event was
+    /// recalled because of an earlier one of its key.
     fn on_recalled(&mut self, cx: &mut Context<'_>, event: Unsettled, reason: Option<Failure>) {
         if let Some(failure) = reason {
             return self.on_rejected(cx, event, failure, FailureOrigin::BlockedDestination);
         }
         match event.origin {
             Origin::Live { .. } | Origin::Held { .. } => {
+                // The event is held in the group that blocks its key. If there is no such group, it is sent after all.
                 let group = self.group_of_key(&event.event, event.place);
                 self.hold_or_send(cx, event, group);
             }
+            // The event is still in the store, so its queue only has to note that it must be loaded again.
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
+            // The resend is told that its event was not sent.
             Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
-            // The next session reads a probe of the lookahead again, so it can be dropped.
+            // Dropping a probe loses nothing. A session never confirms what its lookahead has read, so the source will
+            // deliver the event again after the session is reopened.
             Origin::Probe => {}
         }
     }
@@ -75,6 +82,8 @@ impl Parker {
         let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
+            // Once an eviction has begun, it is repeated until the sink recovers, because the events that were in flight
+            // return to their lanes only later. `evict_all` returns `None` for a reachable sink.
             if (is_urgent || sink.is_evicting())
                 && let Some((events, failure)) = sink.evict_all(cx.now.instant)
             {
@@ -85,8 +94,10 @@ impl Parker {
         }
     }
 
-    /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After` has ended. A sink that
-    /// crowds the window also withdraws the events of its hanging partitions, so that they can be parked.
+    /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After` has ended.
+    ///
+    /// It also frees the window from a hanging broker. Under WAL pressure, or if a sink has over a quarter of a full
+    /// window, that sink's client gives back the timed-out events of its stalled partitions, so that they can be parked.
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let is_full = self.is_window_full(cx);
         let is_half_full = self.is_half_full(cx);
@@ -104,41 +115,44 @@ impl Parker {
             let is_saturated = is_half_full && sink.unsettled_count() > total / 2;
             sink.set_saturated(is_saturated, cx.now.instant);
 
+            // `advance` opens the breakers, and returns the destinations that may be retried.
             for name in sink.breakers.advance(cx.now.instant) {
                 self.retry_destination(cx, index, &name);
             }
         }
     }
 
-    /// Evicts the unsent events of open breakers, to free the window. A few retries stay queued as probes.
+    /// Evicts the unsent events of open breakers, to free the window. A few retried events stay queued as test events.
     pub(super) fn evict_from_open_breakers(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
             if !cx.may_send() || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open() {
                 continue;
             }
 
-            // A held event keeps the position from advancing, which is harmless only in a total outage without WAL pressure.
-            let held_may_probe = self.is_outage(cx) && !cx.pipeline.pressure.requires_eviction();
-            // No probe stays during a stop, or while an operator's request is pending.
-            let may_probe = cx.shutdown.is_running() && !self.has_request();
-            // Probes may take a quarter of the window, and one is always allowed.
-            let mut probes_left =
+            // A held event is not parked while it serves as a test event, so it holds back the confirmed position. That is
+            // harmless only in a total outage without WAL pressure, when it would not be parked anyway.
+            let may_test_with_held =
+                self.is_outage(cx) && !cx.pipeline.pressure.requires_eviction();
+            // A stop and an operator's request both wait for running retries, so no test event stays then.
+            let may_test = cx.shutdown.is_running() && !self.has_request();
+            // `MAX_PROBES_PER_SINK` limits the test events, as does a quarter of the window, but one is always allowed.
+            let mut test_events_left =
                 MAX_PROBES_PER_SINK.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {
-                if !may_probe {
+                if !may_test {
                     return false;
                 }
                 let is_candidate = match event.origin {
                     // The lookahead limits its own probes.
                     Origin::Probe => return true,
                     Origin::Stored { .. } => true,
-                    Origin::Held { .. } => held_may_probe,
+                    Origin::Held { .. } => may_test_with_held,
                     Origin::Live { .. } | Origin::Resent(_) => false,
                 };
-                if !is_candidate || probes_left == 0 {
+                if !is_candidate || test_events_left == 0 {
                     return false;
                 }
-                probes_left -= 1;
+                test_events_left -= 1;
                 true
             };
 

@@ -3,6 +3,9 @@
 //! In the generated histories, the relay can lose its producer, its source or its process at any moment. Events are
 //! numbered in commit order, and a position is the number of the first event that is not confirmed.
 //! Every lane is `OPEN`, which means that its partition accepts events.
+//!
+//! The code under test is the `DeliveryQueue`, which keeps unsettled events in their lanes and says which one may be
+//! sent next. It uses *slow start*, as for Kafka: a lane has only one event in flight until its first acknowledgement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +15,7 @@ use super::*;
 enum Step {
     /// The application commits an event with this key.
     Write(u64),
-    /// The value selects an event in flight, and the broker acknowledges the oldest event in flight of that lane.
+    /// The broker acknowledges the oldest event in flight of one lane. The value is a random number that picks the lane.
     Acknowledge(usize),
     /// The relay confirms its settled position to PostgreSQL.
     Confirm,
@@ -57,9 +60,11 @@ struct Model {
     event_keys: Vec<u64>,
     /// The log of each partition, which has its events in the order in which the broker wrote them.
     logs: BTreeMap<u64, Vec<u64>>,
+    /// The topic's actual partition count.
     partitions: u64,
     /// The position that the relay has last confirmed to PostgreSQL.
     slot_position: u64,
+    /// The queue under test, whose items are event numbers.
     order: DeliveryQueue<u64>,
     /// The partition count by which the current session assigns events to lanes. It can be outdated.
     lane_count: u64,
@@ -88,6 +93,7 @@ impl Model {
         self.event_keys[event as usize] % self.lane_count
     }
 
+    /// Lets the relay read this event, and queue it in its lane.
     fn push(&mut self, event: u64) {
         self.unsettled.insert(event);
         self.order.push(event, Lane(self.lane(event)), OPEN, self.now);
@@ -97,6 +103,7 @@ impl Model {
         self.logs.entry(self.lane(event)).or_default().push(event);
     }
 
+    /// Picks the lane of the event in flight at index `which`, which wraps around, and delivers that lane's oldest event.
     fn acknowledge(&mut self, which: usize) {
         let (_, selected_event) = self.in_flight[which % self.in_flight.len()];
         let lane = self.lane(selected_event);
@@ -111,12 +118,14 @@ impl Model {
         self.unsettled.first().copied().unwrap_or(self.event_keys.len() as u64)
     }
 
+    /// Loses all events in flight, of which the first `written` still reach their partitions, and then recovers.
     fn fail(&mut self, written: usize, interruption: Interruption) {
         for (_, event) in std::mem::take(&mut self.in_flight).into_iter().take(written) {
             self.append_to_log(event);
         }
         let start = match interruption {
             Interruption::ProducerReset => {
+                // The events that were in flight return to their lanes, and are sent again.
                 self.order.reset(Pace::SlowStart, self.now);
                 return;
             }
@@ -153,7 +162,7 @@ impl Model {
             Step::Resize(partitions) => self.partitions = partitions,
             Step::Fail(written, interruption) => self.fail(written, interruption),
         }
-        while let Some((id, _, event)) = self.order.peek_ready() {
+        while let Some((id, _lane, event)) = self.order.peek_ready() {
             self.in_flight.push((id, *event));
             self.order.record_next_sent();
         }
