@@ -17,17 +17,18 @@ use crate::relay::parked::ParkedTotals;
 use crate::relay::report::journal::Journal;
 use crate::routing::Router;
 
-/// In addition to the window, copies of held events may use the window's size divided by this.
+/// [`Pipeline::held_window`] gets a quarter of the window's size, in addition to the window itself.
 const HELD_WINDOW_DIVISOR: usize = 4;
 
 #[derive(Debug)]
 pub struct Pipeline {
     /// The sinks, with the events that are queued for them or in flight.
     pub dispatch: Dispatch,
-    /// A failure at a certain position that keeps the relay halted across sessions. The core clears it once the stream has
-    /// passed that position.
+    /// A failure that ended an earlier session, and is expected to recur at the same position of the stream. The status
+    /// shows the relay as halted until a session gets past that position, and the core then clears this field.
     pub setback: Option<RecurringFailure>,
-    /// Why the relay's only sink could not connect at startup. The core clears it once the sink reports its own state.
+    /// Why the relay's only sink could not connect at startup. It is always `None` with several sinks. The core clears it
+    /// once the sink has reported itself as connected or unreachable.
     pub startup_failure: Option<Failure>,
     /// Decides whether events are parked during an outage, to release the WAL.
     pub(super) pressure: WalPressure,
@@ -38,9 +39,11 @@ pub struct Pipeline {
     pub(super) journal: Journal,
     /// The event IDs from `run --skip`. These events are discarded if they are undeliverable.
     pub(super) skip_event_ids: Vec<String>,
-    /// The memory for copies of held events, which would otherwise pin the whole buffer that they were read into.
+    /// A separate memory budget for held events. An event shares its read buffer with many others, so a held one is copied
+    /// out while this budget has room, and the buffer can then be freed.
     pub(super) held_window: Window,
-    /// The keys whose events are sent again where the stream overlaps a backfill, so that each ends on its newest event.
+    /// After a backfill, the stream can deliver the same events again, and the core normally omits them. It does not for
+    /// these keys: the stream has sent an older event of theirs, so the newer ones must follow it again.
     pub(super) repeated_keys: RepeatedKeys,
     window: Window,
 }

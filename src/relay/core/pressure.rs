@@ -1,8 +1,8 @@
 //! Decides when events are parked during an outage, so that the source can release its log, which is PostgreSQL's WAL.
 //!
 //! Events for an unavailable destination normally stay in the WAL. *Pressure* begins once such an event has waited for a while
-//! and the slot's lag exceeds `wal_budget`. Parking writes to the same database, so its *cost* in bytes has a *cap*, which is
-//! a fraction of the WAL that it releases. The *allowance* is the unused part of that cap.
+//! and the slot's lag exceeds `wal_budget`. Parking writes to the same database, so the bytes that it adds, its *cost*, have
+//! a *cap*: a tenth of the WAL that parking would release. The *allowance* is the unused part of that cap.
 //!
 //! ```text
 //! idle ── the oldest event's destination fails ─▶ waiting ── lag exceeds the budget ─▶ under pressure
@@ -31,8 +31,8 @@ const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(30);
 const MAX_SESSION_GAP: Duration = Duration::from_secs(60);
 /// The bytes of a stored row besides its event, including the indexes.
 const ROW_OVERHEAD_BYTES: u64 = 600;
-/// The cap is the released WAL divided by this. Without a cap, parking would fill the disk of a server that writes mostly
-/// events even sooner than the WAL does.
+/// The cap is the WAL that parking would release, divided by this. If a server's WAL consists mostly of events, unlimited
+/// parking would fill its disk even sooner than the retained WAL does.
 const CAP_DIVISOR: u64 = 10;
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(super) struct WalPressure {
     pub(super) status: Option<BudgetStatus>,
     /// The bytes that may be parked until the next tick.
     pub(super) allowance: u64,
-    /// The allowance covers all events in memory, and the store has room.
+    /// All events in memory can be parked now, because the allowance covers them and the store is not full.
     pub(super) fits_cap: bool,
     /// The end of the log when [`Self::try_abandon_lookahead`] last returned true.
     lookahead_abandoned_at: Option<Position>,
@@ -70,7 +70,8 @@ pub(super) struct WaitingEvent {
     pub(super) id: String,
     pub(super) sink: SinkIndex,
     pub(super) destination: String,
-    /// For how long its destination is known to have failed, even before this process. `None` if it is available.
+    /// For how long its destination has been failing, or `None` if it is available. The time can reach back before this
+    /// process started, because parked events store when they first failed.
     pub(super) unavailable_for: Option<Duration>,
 }
 
@@ -98,7 +99,7 @@ fn total_cost(totals: ParkedTotals) -> u64 {
 }
 
 impl WalPressure {
-    /// Whether events must be withdrawn from unavailable destinations.
+    /// Whether events may be parked now, so that those queued for unavailable destinations must be taken back from the sinks.
     pub(super) fn requires_eviction(&self) -> bool {
         self.allowance > 0
     }
@@ -117,8 +118,10 @@ impl WalPressure {
         self.fits_cap = false;
     }
 
-    /// Ends the pressure if `has_recovered` says so, given the event that started it and the time at which it began. A lower
-    /// lag does not end it, because the slot releases WAL only after repeated confirmations.
+    /// Ends the pressure if `has_recovered` says so, given the event that started it and the time at which it began.
+    ///
+    /// A lag that falls below the budget does not end the pressure. PostgreSQL advances a slot's `restart_lsn`, and so frees
+    /// WAL, only after repeated confirmations, so the relay has to keep parking and confirming.
     pub(super) fn end_if(&mut self, has_recovered: impl FnOnce(&WaitingEvent, Instant) -> bool) {
         if self.period.take_if(|period| has_recovered(&period.event, period.began_at)).is_some() {
             info!("WAL pressure has ended");
@@ -181,12 +184,14 @@ impl WalPressure {
         let Some(ParkingDemand { confirmed, unsettled, read_to, room, obstacle }) = demand else {
             return;
         };
+        // Before the pressure begins, calculate as if it began now, for the estimate in the status.
         let (start_position, parked) = match &self.period {
             Some(period) => (period.start_position, period.parked),
             None => (confirmed, ParkedTotals::default()),
         };
 
-        // An unwritable store needs an allowance too, or the write would not be retried.
+        // Of the two obstacles, only a halt withholds the allowance. With an unavailable store, the relay must keep trying to
+        // write, or it would never notice that the store has recovered.
         if self.period.is_some() && obstacle != Some(BudgetState::Halted) {
             let cap = log.end.distance_from(start_position) / CAP_DIVISOR;
             self.allowance = cap.saturating_sub(total_cost(parked));
@@ -229,8 +234,11 @@ impl WalPressure {
         }
     }
 
-    /// Decides whether to replace a session whose lookahead is running, and records it if so. Such a session cannot confirm
-    /// anything, so it releases no WAL. A new session decodes the WAL again, so this happens at most once per budget of WAL.
+    /// Decides whether to reopen a session whose lookahead is running, and records it if so.
+    ///
+    /// The lookahead discards what it reads, so its session can no longer confirm anything or release WAL. A new session can,
+    /// by parking the events. But it makes the server decode the retained WAL again, so the log must grow by `log.budget`
+    /// bytes between two such restarts.
     pub(super) fn try_abandon_lookahead(&mut self, log: RetainedLog) -> bool {
         let is_due = self.fits_cap
             && self.lookahead_abandoned_at.is_none_or(|at| log.end.distance_from(at) >= log.budget);

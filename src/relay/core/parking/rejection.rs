@@ -1,6 +1,7 @@
 //! Applies a route's `refused` policy to an event that a sink rejected or that cannot be routed.
 //!
-//! The parker calls this for every failed event, and [`Parker::apply_policy`] chooses one of four results:
+//! The [`Parker`] is the part of the core that holds, parks and retries events. For every failed event,
+//! [`Parker::apply_policy`] chooses one of four results:
 //!
 //! | Result | The event | Later events of its key |
 //! |---|---|---|
@@ -12,7 +13,11 @@
 //! A *cause* describes one failure, and a *rejection record* sums up all failed attempts of one event. An event has a sequence
 //! `number` if the confirmed position waits for it: if it is *live*, that is, straight from the source, or held in memory.
 //! A rejection record has the type [`Refusal`], and its `letter` is set while the event awaits delivery as a dead letter.
-//! A `RetryId` identifies one retry of a queue's waiting events. The `journal` is the relay's history in memory, for the web UI.
+//!
+//! A *queue* is the waiting events of one key in one sink, and a `RetryId` identifies one attempt to send them again.
+//! An event is *invalid* if it is itself at fault, rather than its destination. An event that matches no loaded schema first
+//! waits for a *schema refresh*, because the registry may have a newer version. The `journal` is the relay's history in
+//! memory, for the web UI, and a [`Disposition`] is what a receipt records: the outcome, who decided it, and why.
 
 use std::time::Duration;
 
@@ -47,7 +52,8 @@ pub(super) enum FailureOrigin {
 }
 
 impl FailureOrigin {
-    /// How many attempts to add to the event's rejection record.
+    /// How many attempts to add to the event's rejection record. A blocked destination counts as one rejection, although
+    /// the event was not sent. An open breaker, which is the relay's own decision, counts as none.
     fn counted_attempts(self) -> u32 {
         match self {
             Self::OwnAttempts(attempts) => attempts,
@@ -67,12 +73,13 @@ impl Parker {
         failure_origin: FailureOrigin,
     ) {
         if unsettled.origin == Origin::Probe {
-            // The lookahead retries its probes, unless the event itself is invalid.
+            // The lookahead sent this event only to test its destination, and tries it again unless the event is invalid.
             if !failure.is_caused_by_event() {
                 self.outage.rejected_probes.push(unsettled);
             }
             return;
         }
+        // The policy does not apply to a resent event. The resend, which knows it by its ticket, handles the failure.
         if let Origin::Resent(ticket) = unsettled.origin {
             return resent::on_failure(cx, ticket, &unsettled, failure);
         }
@@ -88,7 +95,7 @@ impl Parker {
         if let Some(number) = number {
             // If the event belongs to a retry, that retry must learn that it has left the sink undelivered.
             self.queues.on_recalled(unsettled.origin, unsettled.place);
-            // The store already has the event if an operator skipped it while it was in flight.
+            // If an operator skipped the event while it was in flight, the store has a row that says so, and it is settled.
             if self.settle_if_stored(cx, number, unsettled.place, &unsettled.event.id) {
                 return;
             }
@@ -99,7 +106,8 @@ impl Parker {
             &cause,
             failure_origin.counted_attempts(),
         );
-        // Only a key that has failed itself gets its own backoff, which grows with the age of its first failure.
+        // `cause.age` gives the key a backoff of its own, which grows with the time since the first failure. It is set only
+        // if this event, or the last one that was attempted for its key, has failed. The circuit breakers remember the latter.
         let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
         let breakers = &cx.pipeline.dispatch.sink_mut(unsettled.event.sink).breakers;
         let has_key_failed = was_attempted || breakers.has_key_failed(&unsettled.event);
@@ -134,6 +142,7 @@ impl Parker {
         if let Origin::Stored { retry } = unsettled.origin {
             return self.reject_stored(cx, retry, unsettled.place, state, cause, rejection);
         }
+        // Only live and held events remain, and both have a number. One without a state is discarded.
         let Some(number) = number else { return };
         let Some(state) = state else { return self.settle_source_event(cx, number) };
 
@@ -156,17 +165,21 @@ impl Parker {
         }
     }
 
-    /// Sends an event to its dead-letter destination. A stored event is not sent yet: the store first moves it to a queue
-    /// of its own, so that no restart can send the original after the later events of its key.
+    /// Sends an event to its dead-letter destination.
+    ///
+    /// A stored event is sent only after the store has recorded that it is a dead letter. Otherwise, a restart could retry
+    /// it at its original destination, which may already have the later events of its key.
     fn send_dead_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
         if let Some(number) = letter.origin.number() {
-            // Any copy in the store does not show that the event has become a dead letter.
+            // An event in memory can also have a copy in the store, for operators to list. That copy is now out of date.
             self.queues.invalidate_stored_copy(number);
+            // The dead letter counts as live, because it no longer belongs to any retry of its key.
             return cx.send(
                 Unsettled { origin: Origin::Live { number }, ..letter }
                     .with_refusal(Some(rejection)),
             );
         }
+        // The next store job that deletes delivered rows also records the new dead letters. For its key, the event is done.
         self.new_dead_letters.push((letter.place, rejection));
         self.queues.on_settled(letter.origin, letter.place);
         self.may_retry = true;
@@ -207,7 +220,8 @@ impl Parker {
         if let Some(cause) =
             schema_wait::request_refresh(cx, &event, held.waiting_since, held.rejection.as_ref())
         {
-            // The wait does not count as an attempt.
+            // The wait does not count as an attempt, but `rejection_record` counts at least one, so the count is reset.
+            // `letter` is cleared because an unroutable event cannot be sent to a dead-letter destination either.
             let rejection = convert::rejection_record(held.rejection.as_ref(), &cause, 0);
             let rejection = Some(Refusal { attempts: 0, letter: None, ..rejection });
             return self.hold(
@@ -226,11 +240,13 @@ impl Parker {
             SampledOutcome::Refused,
             &cause.failure.to_string(),
         );
+        // No broker is involved in a routing failure, so the event is blamed, which lets `run --skip` discard it.
         let is_event_invalid = true;
         let attempts = 1;
         let state = self.apply_policy(cx, &row, route, &cause, is_event_invalid, attempts);
         record_receipt_if_dead(cx, &row, state, &cause);
         let Some(state) = state else { return self.settle_source_event(cx, held.number) };
+        // The routing failure starts a new record, which replaces any that the event had.
         let earlier = None;
         let rejection = Some(convert::rejection_record(earlier, &cause, attempts));
         self.hold(
@@ -250,7 +266,8 @@ impl Parker {
         place: Place,
         earlier: Option<&Refusal>,
     ) {
-        // The schemas must have been refreshed since the event's first failure, and within this session.
+        // The event needs a schema refresh that began after it was read. That time is not stored, so the later of its first
+        // failure and the start of this session (`opened_at`) stands in for it.
         let failed_at = earlier.and_then(|record| {
             cx.now.instant.checked_sub(convert::time_since(cx, record.first_failed_at))
         });
@@ -261,6 +278,7 @@ impl Parker {
 
         let cause = count_unroutable(cx, event);
         let new_attempts = 1;
+        // An unroutable event cannot be sent to a dead-letter destination either, so `letter` is cleared.
         let rejection =
             Refusal { letter: None, ..convert::rejection_record(earlier, &cause, new_attempts) };
         let is_event_invalid = true;
@@ -310,17 +328,18 @@ impl Parker {
                 cx.receipts.add_discarded(row, cx.now, || dropped_by(route, failure.error_code()));
                 None
             }
+            // The store is unusable until an operator acts, so the event can be neither parked nor stored as dead.
             _ if matches!(self.storage, Storage::Unavailable(_)) => Some(ParkedState::Halted),
             (RejectionPolicy::DeadLetter(_), true) => {
-                // An event that the dead-letter destination has rejected was already counted.
+                // A dead letter is sent under this pseudo-route. If it is rejected too, it must not be counted twice.
                 if route != Some(RouteIndex::DEAD_LETTER) {
                     metrics.events_dead.inc();
                 }
                 Some(ParkedState::Dead)
             }
             (RejectionPolicy::Halt, _) => Some(ParkedState::Halted),
-            // `max_attempts` applies only to invalid events. An outage, or a missing topic or route, is no reason to break the
-            // order of a key.
+            // After `max_attempts`, an invalid event becomes a dead letter, and the later events of its key pass it. An outage,
+            // a missing topic or the lack of a matching route (`UNMATCHED_CODE`) is no reason to break the order like that.
             _ if failure.is_caused_by_event()
                 && failure.error_code() != Some(UNMATCHED_CODE)
                 && self.has_store()
@@ -371,6 +390,7 @@ impl Parker {
         rejection: Refusal,
     ) {
         match state {
+            // Settling a stored event schedules the deletion of its row, unless it is listed in `new_dead_letters`.
             None => self.queues.on_settled(Origin::Stored { retry }, place),
             Some(ParkedState::Dead) => {
                 self.new_dead_letters.push((place, rejection));
@@ -395,6 +415,7 @@ fn record_receipt_if_dead(
     if state == Some(ParkedState::Dead) {
         let reason = cause.failure.error_code().map(str::to_owned);
         cx.receipts.add_discarded(row, cx.now, || {
+            // Unlike a skip or a drop, a dead letter's receipt names no operator or route.
             let decided_by = None;
             Disposition::new(FinalOutcome::DeadLettered, decided_by, reason)
         });

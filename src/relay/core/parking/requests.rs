@@ -1,6 +1,7 @@
 //! Serves operator requests about parked events, one at a time.
 //!
-//! A request to refresh, retry or skip has three phases:
+//! A *retry* sends the selected events without waiting for their backoff, and a *skip* gives them up for good. A *refresh*
+//! selects nothing, and only brings the store and the memory up to date with each other. Each has three phases:
 //!
 //! 1. The held events are *flushed* to the store, so that the request finds them.
 //! 2. The request is *submitted*. The store applies it, and answers with a summary of its content.
@@ -10,7 +11,8 @@
 //! may have received it anyway, and the reply counts those events.
 //!
 //! The [`Parker`] is the part of the core that holds, parks and retries events. To *recall* an event is to take it back
-//! from its sink before it is sent.
+//! from its sink before it is sent. A *queue* is the waiting events of one key in one sink. An event's `number` is its
+//! sequence number in the session, by which `cx.acks` settles it. Only events from the source have one.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -76,19 +78,21 @@ impl Parker {
         } else if let Storage::Ephemeral(failure) | Storage::Unavailable(failure) = &self.storage {
             effects.reply = Some(Err(failure.clone()));
         } else if request == ParkedRequest::Resend {
+            // The operator has already stored the resend. The request only tells the background job to look for it now.
             effects.wake_resender = true;
             effects.reply = Some(Ok(ParkedAnswer::default()));
         } else {
             self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
+                // From now on, intake must not send a backfilled event a second time, because it may have been skipped.
                 self.has_skipped = true;
             }
             self.advance_request(cx);
         }
     }
 
-    /// Counts the events in memory that `filter` selects. Held events count as `waiting`. The others are with a sink, or
-    /// are settled but have no stored receipt yet.
+    /// Counts the events in memory that have one of the filter's IDs. In the answer, `waiting` counts the held events.
+    /// `events` counts those that are with a sink, or are settled but have no stored receipt yet.
     fn locate(&self, cx: &Context<'_>, filter: &ParkedFilter) -> ParkedAnswer {
         let with_sinks = cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events);
         let with_sinks = with_sinks.filter(|routed| {
@@ -108,7 +112,8 @@ impl Parker {
         }
     }
 
-    /// Whether the queues may no longer match the store.
+    /// Whether the queues may no longer match the store. The parker sets `must_reconcile` after it has turned stored events
+    /// into dead letters, and the queues themselves track missing rows and failed requests.
     fn is_stale(&self) -> bool {
         self.must_reconcile || self.queues.needs_reconciliation()
     }
@@ -127,6 +132,7 @@ impl Parker {
         let selects_events = *request != ParkedRequest::Refresh;
         let is_overdue = cx.now.instant >= *deadline;
 
+        // A retry that is in flight to an unreachable broker would not end in time, so take it back from the sink's client.
         if self.has_skip_request() {
             cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::withdraw_retries);
         }
@@ -134,13 +140,14 @@ impl Parker {
         self.write_held(cx, Flush::ForRequest);
         self.remove_delivered();
 
-        // A retry or skip also waits for retries in flight, whose events are no longer held and may not be stored.
+        // A request that selects events also waits for the running delivery attempts. Their events have left the queues and
+        // may not be in the store, so the request would miss them.
         let is_busy = self.queues.has_store_job() || (selects_events && self.queues.is_retrying());
         if (is_overdue || !is_busy)
             && let Some(pending) = &mut self.request
         {
             pending.flush_deadline = None;
-            // A skip also applies to the selected events that are still in memory.
+            // A skip also applies to selected events that are still in memory. `filter.held` lists them for the later phases.
             if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
                 let selected = self
                     .queues
@@ -192,6 +199,7 @@ impl Parker {
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
         let events = content.totals.events;
         let keys = content.queues.len() as u64;
+        // Correct the estimate of how full the store is. The queues count the parked events, but not the dead letters.
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         if self.is_stale() {
             self.reconcile_without_skips(cx, content);
@@ -209,7 +217,7 @@ impl Parker {
         let selected_queues =
             content.queues.iter().filter(|queue| first_places.contains(&queue.first));
         let keys = first_places.len() as u64;
-        // Every selected key has at least one event.
+        // A selected key may be missing from the summary of the queues, but it has at least one event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
         info!(?answer, "retrying parked events at an operator's request");
@@ -237,12 +245,13 @@ impl Parker {
         let unstored = self.reconcile(cx, content, &stored, held);
         let events = (stored.len() + unstored.len()) as u64;
 
-        // A skipped row may have been delivered while the request was running.
+        // Rows await removal once they are delivered. If one of them was skipped, the skip came too late.
         for place in self.queues.rows_awaiting_removal() {
             if stored.contains(&place) {
                 self.stored_in_doubt.add_place(place);
             }
         }
+        // The parker tracks the doubts about stored events, and each sink those about the events that it has transmitted.
         let is_in_doubt = |place: &Place| {
             self.stored_in_doubt.contains(*place)
                 || cx.pipeline.dispatch.sinks().any(|sink| sink.in_doubt.contains(*place))
@@ -254,8 +263,9 @@ impl Parker {
     /// Takes skipped events from the sinks, which would otherwise send them.
     fn cancel_deliveries(&mut self, cx: &mut Context<'_>, skipped: &HashSet<Place>) {
         for index in cx.pipeline.dispatch.indexes() {
-            // Two events can have the same place. Cancelling the wrong stored event or lookahead probe is harmless, because it
-            // is read again. An event from the source would be lost, so the store must also have its ID.
+            // After a configuration change, two events can have the same place. Cancelling the wrong stored event or
+            // lookahead probe is harmless, because it is read again. An event from the source would be lost, so its ID must
+            // match too: `barrier_if_stored` returns `Some` only if the store has a row with both this place and this ID.
             let is_skipped = |unsettled: &Unsettled| {
                 skipped.contains(&unsettled.place)
                     && match unsettled.origin {
@@ -285,8 +295,9 @@ impl Parker {
     }
 
     /// Updates the queues to match the store's content, after the rows in `skipped` and the held events in `skipped_held`
-    /// were skipped. Settles those held events, and returns the places of the ones that have no row in the store, for
-    /// example because an oversized event's outbox row is gone.
+    /// were skipped. Settles those held events, and returns the places of the ones that the store has not recorded.
+    ///
+    /// For example, an oversized event is stored as a reference to its outbox row, so it cannot be stored if that row is gone.
     fn reconcile(
         &mut self,
         cx: &mut Context<'_>,
@@ -296,14 +307,16 @@ impl Parker {
     ) -> Vec<Place> {
         self.must_reconcile = false;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
-        // Remember which stored events the source may still redeliver, so that they are not sent or stored twice.
+        // `content.kept` lists the stored events that the source may still redeliver. `replay` recognizes them, so that they
+        // are not sent or stored twice. Without a barrier, the default position makes their confirmation wait for nothing.
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
 
         let to_queue = |summary: ParkedQueueSummary| {
             let table = (summary.schema.clone(), summary.table.clone());
             let queue = convert::to_stored_queue(cx, summary);
-            // This session does not retry the events of a deferred table, because unread rows may precede them.
+            // A table is *deferred* if it may have unread rows that are older than its parked events. This session does not
+            // retry those events, because they would overtake the rows.
             if self.deferred_tables.contains(&table) {
                 self.queues.deferred.insert(queue.id);
             }
@@ -313,11 +326,14 @@ impl Parker {
 
         let is_skipped = |held: &HeldEvent| skipped_held.contains(&event_name(held));
         let mut unstored = Vec::new();
+        // The queues return the held events that no longer wait, because they were skipped or the store now has them.
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 cx.acks.settle(event.number);
-                // If the event has a stored copy, that row now records the skip and must not be deleted.
+                // A held event can have a copy in the store for operators to list, which is normally deleted when the event is
+                // settled. That row now records the skip, so it must stay.
                 self.queues.keep_stored_row(event.number);
+                // If the event became in doubt under an earlier place, record that for the current one, which the caller looks up.
                 convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);
             }
@@ -343,6 +359,7 @@ fn log_skip(
     cx.pipeline.metrics.events_skipped.inc_by(events);
 }
 
+/// Identifies a held event as an operator does, by its ID and its table.
 fn event_name(HeldEvent { id, event, .. }: &HeldEvent) -> EventName {
     EventName { id: id.clone(), table: qualified_name(&event.shape.schema, &event.shape.table) }
 }

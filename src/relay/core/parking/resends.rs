@@ -55,13 +55,14 @@ fn is_blocked_by_outage(
     if cause.sink.is_none() {
         return false;
     }
-    // A session that starts during a catch-up finds keys whose first parked event has never been attempted.
+    // This placeholder code means that the key's first parked event was never attempted. A session that starts during a
+    // catch-up finds such keys, and nothing suggests that they need an operator.
     let is_untried = cause.failure.error_code() == Some(BEHIND_EARLIER_EVENT);
     if is_untried || queues.groups.is_catching_up(group) {
         return true;
     }
-    // With an unknown scope, as for a webhook's 503, the failure may concern a single key. It then counts as an outage only
-    // once a circuit breaker has opened.
+    // A failure's *scope* says whether the event, its destination or its sink is at fault. If that is unknown, as for a
+    // webhook's 503, a single key may be failing. It then counts as an outage only if the destination is also down.
     let affects_all_keys = cause.failure.scope() != FailureScope::Unknown || is_down(cause);
     cause.failure.is_unavailability() && affects_all_keys
 }
@@ -87,6 +88,7 @@ mod tests {
         let during_outage = ParkedKey::failing(Failure::transient("connection refused"), now);
         for ParkedKey { mut queues, queue, group } in [during_outage, ParkedKey::after_outage(now)]
         {
+            // Neither fixture has a failure of unknown scope, so the answer of `is_down` does not matter.
             let is_down = |_: &Cause| false;
             assert!(is_blocked_by_outage(&queues, queue, group, is_down));
             queues.deferred.insert(queue);

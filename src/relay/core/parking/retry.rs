@@ -5,6 +5,10 @@
 //! Every event of a retry is reported back to the queues as settled, rejected or *recalled*, which means that it was not sent.
 //!
 //! The routes may have changed since an event failed, so it may now be dropped, or belong to another sink's queue.
+//!
+//! The [`Parker`] is the part of the core that holds, parks and retries events. A *queue* is the waiting events of one key in
+//! one sink. A *group* is the keys that wait for the same failure, which is its *cause*. A [`Refusal`] records an event's
+//! failed attempts, and a held event's `number` is its sequence number, by which `cx.acks` settles it.
 
 use tracing::warn;
 
@@ -21,13 +25,15 @@ use crate::relay::store::StoreJob;
 use crate::routing::{RouteIndex, Routed, Undeliverable};
 
 impl Parker {
-    /// Sends the queues whose backoff has expired, and loads those that are stored.
+    /// Starts the retries that are due. Held events are sent at once, and stored ones are first requested from the store.
     pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
         // The flag is set whenever something changes that may allow a retry.
         let may_retry = std::mem::take(&mut self.may_retry);
         if !may_retry || !cx.shutdown.is_running() {
             return;
         }
+        // Delivered rows are normally deleted from the store once per tick. Do it now if an operator's request waits for
+        // that, or if many keys do, because a key cannot start its next page before then.
         if self.has_request() || self.queues.is_removal_urgent() {
             self.remove_delivered();
         }
@@ -60,7 +66,8 @@ impl Parker {
         barrier: Option<Position>,
     ) {
         let released = self.queues.on_removed(deleted_rows);
-        // Later events of those keys may be confirmed only once the removal would survive a failover.
+        // A failover that undid the removal would send the old events again, after the newer ones. The released events, or
+        // else all future ones, may therefore be confirmed only once the removal is durable, so that they are repeated too.
         if let Some(barrier) = barrier {
             match released.iter().map(|(_, event)| event.number).min() {
                 Some(first) => cx.acks.add_barrier(first, barrier),
@@ -86,6 +93,7 @@ impl Parker {
             ..
         } = held;
         let origin = Origin::Held { number, retry };
+        // If the event has become a dead letter, this makes the router choose its dead-letter destination.
         let dead_letter_cause = rejection.as_ref().and_then(Refusal::dead_letter_cause);
         let (dropped_row, route) =
             match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
@@ -94,9 +102,11 @@ impl Parker {
                         Unsettled::new(event, place, origin, reservation).with_refusal(rejection);
                     let queue = event.queue();
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
-                        // A retry tests whether a blocked destination has recovered, so only an earlier event of its key holds it back.
+                        // Hold the event if its key has been blocked again, and otherwise send it. A failing destination is no
+                        // reason to hold it, because retries are how the relay learns of a recovery.
                         return self.hold_or_send(cx, event, self.queues.group_of(queue));
                     };
+                    // An event in another queue must go first. This one has not failed itself, so it waits with that queue's cause.
                     self.queues.on_recalled(origin, place);
                     let own_rejection = None;
                     let held = convert::to_held_event(
@@ -110,7 +120,7 @@ impl Parker {
                 }
                 Routed::Undeliverable(event) => {
                     self.queues.on_recalled(origin, place);
-                    // If the store has a copy of this held event, it does not show the new error.
+                    // A held event can have a copy in the store, for operators to list. That copy lacks the new error.
                     self.queues.invalidate_stored_copy(number);
                     let held = convert::row_to_held_event(
                         cx,
@@ -156,6 +166,7 @@ impl Parker {
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
                         return cx.send(event.with_refusal(rejection));
                     };
+                    // An event in another queue must go first, so this one stays stored as if it had failed with the same cause.
                     return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
                 }
                 Routed::Undeliverable(event) => {
@@ -187,6 +198,7 @@ impl Parker {
         row: &OutboxEvent,
         route: Option<RouteIndex>,
     ) {
+        // The receipt names the route or setting that dropped the event. A deliberate drop has no error code.
         let error_code = None;
         cx.receipts.add_discarded(row, cx.now, || dropped_by(route, error_code));
         let metrics = &cx.pipeline.metrics;

@@ -5,6 +5,7 @@
 //! applies a route's rejection policy.
 //!
 //! The event blocks its key like a rejected one, but is not reported, counted or stored, unless the wait is unusually long.
+//! A [`Cause`] records why a key is blocked.
 
 use std::time::Duration;
 
@@ -18,18 +19,21 @@ use crate::relay::core::queues::{Cause, SCHEMA_REFRESH};
 use crate::relay::parked::Refusal;
 use crate::routing::{SCHEMA_CODES, Undeliverable};
 
-/// Waiting events are also retried at this interval, because a key that is busy with the store misses the end of its refresh.
+/// Waiting events are retried when a refresh ends, and also at this interval. A key is passed over while the store is reading
+/// or writing its events, so a single attempt could leave it waiting.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests a refresh of the event's schemas, unless one has begun since `read_at`, by which time the event had been read.
-/// Returns the cause with which to block its key, or `None` if it need not wait. `earlier` is its previous rejection.
+/// Requests a refresh of the event's schemas, unless they were already refreshed after the relay read the event. `read_at`
+/// is the time of that read, or any later time. `earlier` is the record of the event's previous rejection.
+///
+/// Returns the cause with which to block the event's key, or `None` if the event need not wait.
 pub(super) fn request_refresh(
     cx: &Context<'_>,
     event: &Undeliverable,
     read_at: Instant,
     earlier: Option<&Refusal>,
 ) -> Option<Cause> {
-    // The router's verdict is provisional only if newer schemas could change it.
+    // The router sets `provisional` only if newer schemas could make the event deliverable.
     let provisional_verdict = event.provisional.as_ref()?;
     let must_wait = provisional_verdict.request_refresh(read_at);
     // An event that was rejected with the same error before has already had its refresh.
@@ -80,6 +84,7 @@ impl Parker {
 
         if updates.has_finished_refresh || now >= self.schemas_retried_at + RETRY_INTERVAL {
             self.schemas_retried_at = now;
+            // Each released event is routed again, and starts another wait if its own refresh has not finished yet.
             for (retry, event) in self.queues.end_schema_waits() {
                 self.retry_held(cx, retry, event);
             }

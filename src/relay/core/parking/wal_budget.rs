@@ -23,7 +23,8 @@ impl Parker {
     ) {
         // The state is moved out for the update, so that `cx` can be borrowed at the same time.
         let mut pressure = std::mem::take(&mut cx.pipeline.pressure);
-        // The pressure ends once the destination of the event that started it has recovered, or its sink is gone.
+        // The pressure ends once the destination of the event that started it has recovered, or its sink is gone. As proof of
+        // a recovery, the sink must have acknowledged an event since then, which its circuit breakers keep track of.
         pressure.end_if(|event, began_at| {
             let sink = cx.pipeline.dispatch.sinks().find(|sink| sink.index == event.sink);
             let Some(sink) = sink else { return true };
@@ -32,6 +33,7 @@ impl Parker {
             has_delivered_since && !self.is_unavailable(cx, sink, &event.destination)
         });
 
+        // `log` has the end of the WAL and the budget. `observe_oldest` starts the pressure when it is due.
         if let Some(log) = log {
             pressure.observe_oldest(
                 self.oldest_event(cx),
@@ -39,6 +41,7 @@ impl Parker {
                 cx.acks.confirmed(),
                 cx.now.instant,
             );
+            // The demand is needed only during an outage. From it, `update` computes the *allowance*: the bytes that may be parked.
             let demand = pressure.has_outage().then(|| self.demand(cx, log));
             pressure.update(log, demand);
         } else {
@@ -48,11 +51,13 @@ impl Parker {
         cx.pipeline.pressure = pressure;
     }
 
+    /// Whether this destination is failing, or its whole sink accepts no events.
     fn is_unavailable(&self, cx: &Context<'_>, sink: &SinkDispatcher, destination: &str) -> bool {
         sink.is_failing(destination) || self.why_unavailable(cx, sink).is_some()
     }
 
-    /// Describes the oldest unsettled event. Returns `None` unless it is with a sink, or is held for one.
+    /// Describes the oldest unsettled event, which holds back the slot. Returns `None` unless it is queued for a sink, in
+    /// flight, or held with a known sink. An event without a route, for example, waits for no destination.
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
         let number = cx.acks.oldest_unsettled()?;
         let sinks = || cx.pipeline.dispatch.sinks();
@@ -66,7 +71,8 @@ impl Parker {
             Some((sink, held.id.clone(), held.destination.clone()))
         })?;
 
-        // The destination has been unavailable since the oldest such failure among the keys that wait for it.
+        // Estimate how long the destination has been unavailable. Waiting keys are grouped by their failure, or *cause*, so
+        // take the age of the oldest cause that says "unavailable". If no key waits yet, the age is zero.
         let unavailable_for = self.is_unavailable(cx, sink, &destination).then(|| {
             let causes = self.queues.groups.failing_causes(sink.index);
             let outages = causes.filter(|cause| {
@@ -77,11 +83,13 @@ impl Parker {
         Some(WaitingEvent { id, sink: sink.index, destination, unavailable_for })
     }
 
+    /// Sums up the events in memory, all of which would have to be parked, and checks whether the store can take them.
     fn demand(&self, cx: &Context<'_>, log: RetainedLog) -> ParkingDemand {
         let with_sinks =
             cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events).map(|it| &it.event);
         let events = self.queues.held_events().map(|it| &it.event).chain(with_sinks);
         let lacks_store = !self.has_store() || self.queues.write_failure().is_some();
+        // An obstacle is a reason why parking cannot release the WAL. An event that halts the relay stays unsettled regardless.
         let obstacle = if self.queues.halted_state().is_some() {
             Some(BudgetState::Halted)
         } else if lacks_store {
@@ -96,7 +104,8 @@ impl Parker {
                 events: self.unsettled_count(cx) as u64,
                 bytes: events.map(|it| it.tuple.size() as u64).sum(),
             },
-            // While the window has room, the relay is assumed to have read all events up to the end of the WAL.
+            // A full window stops the relay at the last position that it has received. Otherwise, it is assumed to have read
+            // all events up to the end of the WAL.
             read_to: if self.is_window_full(cx) { cx.acks.received() } else { log.end },
             room: self.queues.store.room(),
             obstacle,
