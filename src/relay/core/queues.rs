@@ -6,6 +6,8 @@
 //! Keys that wait for one destination for the same reason, their *cause*, form a *group*. A *retry* is one attempt to deliver
 //! a key's held events, or one *page* of its stored events, which is first *loaded* from the store.
 //!
+//! An idle key is also on a list, from which the keys to retry are chosen:
+//!
 //! | [`KeyState`] | The key | Its list |
 //! |---|---|---|
 //! | `Waiting` | Waits for a backoff or for its turn | Its group's `waiting` |
@@ -17,6 +19,27 @@
 //! docs/internals/design.md lists every transition.
 //!
 //! This module is pure. [`parking`](super::parking) routes and sends events, and submits the store's jobs.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `backoff` | Computes each key's retry delay, and orders the waiting keys of a group |
+//! | `capacity` | Limits the memory of loaded events |
+//! | `key` | Defines the identity and the state of a key |
+//! | `held` | Keeps a key's held events in commit order |
+//! | `copies` | Tracks the held events that also have a row in the store |
+//! | `groups` | Groups the keys by cause, and keeps each group's backoff |
+//! | `replay` | Recognizes stored events that the source delivers again after a restart |
+//! | `precedence` | Decides which earlier events an event must wait for |
+//! | `writes` | Chooses the held events to store, and tracks how full the store is |
+//! | `schedule` | Chooses the keys to retry |
+//! | `retries` | Follows each retry to its end |
+//! | `reconcile` | Updates the keys to match what the store contains |
+//! | `schema_wait` | Releases the keys that wait for schemas to be reloaded from the registry |
+//! | `catch_up` | Measures a *catch-up*, the delivery of stored events after their destination has recovered |
+//! | `catch_up_limit` | Limits how far newer events may fill the store during a catch-up |
+//! | `report` | Describes the waiting events for the status |
+//! | `invariants` | Checks the counters and lists for the simulation |
+//! | `fixture` | Builds queues for unit tests |
 
 mod backoff;
 mod capacity;
@@ -75,14 +98,15 @@ pub struct Queues {
     /// because it blocks nothing.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
-    /// The rows in the store of events that also stay in memory, such as halted ones, by the event's sequence number.
+    /// The stored rows of events that also stay in memory, by sequence number. An event that halts the relay, for example,
+    /// is not parked, but is copied to the store so that an operator can list it.
     copies: HashMap<u64, StoredCopy, FixedState>,
     /// The keys in [`KeyState::Due`], in the order in which to retry them.
     due: VecDeque<QueueId>,
     /// The keys in [`KeyState::Stale`].
     stale: Vec<QueueId>,
-    /// An operator's request has failed, and may or may not have changed the store. A page that was loaded since can then
-    /// lack a row even if its key's count matches the store's, so the counts prove nothing until the store is read again.
+    /// An operator's request to retry or skip events has failed, and may or may not have changed the store. The store must
+    /// be read again, and a key that is being retried then counts as stale even if its number of stored events matches.
     pub has_uncertain_change: bool,
     /// The retries that are running.
     retries: Retries,
@@ -90,7 +114,8 @@ pub struct Queues {
     budgets: KeyRetryBudgets,
     /// Limits the memory of loaded events.
     capacity: LoadCapacity,
-    /// How many pages were loaded in this session for groups whose destination has recovered. It orders their turns.
+    /// How many pages were loaded in this session for groups whose destination has recovered. Each such group remembers the
+    /// value at its latest page, and the one with the lowest value loads next, so that they take turns.
     turns_taken: u64,
     /// The average size in bytes of the events of the latest load, from which the next one is planned.
     recent_event_size: usize,
@@ -103,7 +128,8 @@ pub struct Queues {
     pub replay: Replay,
     /// Measures how fast stored events are delivered after a recovery, for the status.
     pub catch_up: CatchUpObserver,
-    /// The keys whose stored events are not retried in this session, because unread rows of their table may precede them.
+    /// The keys whose table may have unread rows that are older than their stored events. Those events are not retried in
+    /// this session, because they would overtake the rows.
     pub deferred: HashSet<QueueId, FixedState>,
 }
 
@@ -157,6 +183,7 @@ impl Queues {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
         if let Some(key) = self.keys.get(&id).copied() {
+            // Rejections arrive in any order, so this event can be older than all that already wait for its key.
             let is_first = key.stored_count == 0
                 && self.first_place(id).is_some_and(|first_place| event.place < first_place);
             match key.state {
@@ -165,7 +192,7 @@ impl Queues {
                     self.groups.get_mut(key.group).waiting.retain(|it| *it != id);
                     self.set_state(id, group, KeyState::Waiting, backoff);
                 }
-                // The page that is being sent must not overtake the rejected event.
+                // The page that is being sent has events that are newer than the rejected one, and must not overtake it.
                 KeyState::Sending(retry) if self.precedes_page(id, event.place) => {
                     self.transition(id, key.group, KeyState::Recalling(retry));
                 }
@@ -179,7 +206,7 @@ impl Queues {
 
     /// Holds a dead letter until it is stored. Its key continues.
     pub fn hold_dead_letter(&mut self, id: QueueId, event: HeldEvent) {
-        // Without an ordering key, the event gets a queue of its own.
+        // Leaving out the ordering key gives the dead letter a queue of its own, so that no other event waits behind it.
         let own_queue = QueueId::new(id.sink, /* ordering key */ None, event.place);
         self.push_held(own_queue, event);
     }
@@ -203,7 +230,7 @@ impl Queues {
         ticks(now - self.started_at.unwrap_or(now))
     }
 
-    /// The backoff of a key that has just failed with this cause.
+    /// The backoff of a key that has just failed. It grows with `cause.age`, the time since the event's first failure.
     fn backoff(&self, cause: &Cause, now: Instant) -> KeyBackoff {
         KeyBackoff::new(cause.age, cause.backoff_policy(), self.ticks(now))
     }
@@ -233,7 +260,7 @@ impl Queues {
         let group = self.groups.get_mut(group);
         group.key_count += 1;
         match state {
-            // A group has a waiting list for each level of backoff.
+            // A group has a waiting list for each length of delay, so appending keeps each list ordered by due time.
             KeyState::Waiting => group.waiting.list_for(backoff).push_back(id),
             KeyState::Due => self.due.push_back(id),
             KeyState::Stale => self.stale.push(id),

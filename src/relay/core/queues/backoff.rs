@@ -4,6 +4,7 @@
 //! *untried*: it has had no failed attempt since its last delivery. A failed key has a *level* from 1 up, and each level
 //! doubles the delay. The [scheduler](super::schedule) pops the keys that it retries, and supplies `due_time`, which looks up
 //! the end of a key's backoff.
+//! A [`QueueId`] identifies one key.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,13 +33,16 @@ pub(super) struct WaitingKeys {
     untried: VecDeque<QueueId>,
     /// The failed keys, with one list per level, starting at level 1.
     failed: [VecDeque<QueueId>; MAX_LEVEL as usize],
-    /// Flips with each choice between new and old keys, so that neither can starve the other.
+    /// Whether the next choice favors a *new* key, which began to wait or to fail recently, over the one that has waited
+    /// longest. It flips with each choice, so that neither kind can starve the other.
     prefers_new: bool,
 }
 
 impl KeyBackoff {
-    /// Starts a backoff at `now`. `age` is the time since the key's first failure, or `None` if it is untried. The delay
-    /// depends on that age because the time of the first failure is stored, and so survives a restart.
+    /// Starts a backoff at `now`. `age` is the time since the key's first failure, or `None` if it is untried.
+    ///
+    /// The level is derived from the age instead of being counted up in memory. The time of the first failure is stored
+    /// with a parked event, so a restart does not reset the level.
     pub(super) fn new(age: Option<Duration>, policy: BackoffPolicy, now: Ticks) -> Self {
         let delay = |doublings: u8| policy.delay(u32::from(doublings));
         let Some(age) = age else {
@@ -86,15 +90,18 @@ impl WaitingKeys {
         index.and_then(|it| self.failed.get_mut(it)).unwrap_or(&mut self.untried)
     }
 
-    /// Removes the next key regardless of its backoff, preferably an untried one. `is_probe` says that the group is still
-    /// failing. The choice then alternates between the oldest and the newest untried key, so that a healthy key is found
-    /// even behind many failing ones.
+    /// Removes the next key regardless of its backoff, preferably an untried one.
+    ///
+    /// `is_probe` says that the group's destination is still failing, and that the key will test whether it has recovered.
+    /// The choice then alternates between the oldest and the newest untried key, so that a healthy key is found even
+    /// behind many failing ones.
     pub(super) fn pop(
         &mut self,
         is_probe: bool,
         due_time: impl Fn(&QueueId) -> Ticks,
     ) -> Option<QueueId> {
         if self.untried.is_empty() {
+            // At the latest possible time, every backoff has ended.
             return self.pop_due(Ticks::MAX, due_time);
         }
         self.prefers_new = !self.prefers_new;
@@ -111,7 +118,7 @@ impl WaitingKeys {
         lists.min_by_key(|list| list.front().map(&due_time))?.pop_front()
     }
 
-    /// Removes a key whose backoff has ended. It alternates between the lowest level and the key that is most overdue.
+    /// Removes a key whose backoff has ended. It alternates between a new key, from the lowest level, and the most overdue one.
     pub(super) fn pop_due(
         &mut self,
         now: Ticks,
@@ -149,6 +156,7 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_with_the_age_of_the_first_failure() {
+        // Each backoff starts at tick 0, so `due` is its delay in tenths of a second.
         let delay_seconds =
             [0, 1, 3, 7, 15, 31, 9999].map(|age_seconds| backoff(age_seconds, 0).due / 10);
         assert_eq!(delay_seconds, [1, 2, 4, 8, 16, 30, 30]);
@@ -160,6 +168,7 @@ mod tests {
         // at tick 5010.
         let backoff_of = |key| if key == 999 { backoff(0, 5000) } else { backoff(9999, 0) };
         let mut waiting = WaitingKeys::default();
+        // Only the key matters here, so the sink and the place of each queue are arbitrary.
         let sink = None;
         for key in 0..1000 {
             waiting.list_for(backoff_of(key)).push_back(QueueId::new(
@@ -171,6 +180,7 @@ mod tests {
         let pop = |now| {
             waiting.pop_due(now, |id| backoff_of(id.ordering_key()).due).map(QueueId::ordering_key)
         };
+        // Nothing is due at tick 0. As soon as key 999 is due, it goes ahead of the 998 keys that are still overdue.
         assert_eq!([0, 5000, 5010, 5010].map(pop), [None, Some(0), Some(999), Some(1)]);
     }
 }

@@ -3,22 +3,28 @@
 //! A *group* is the keys that wait for one destination for the same reason. It has *recovered* once that destination accepts events
 //! again, and a *catch-up* then delivers its parked events. A *page* is consecutive events of one key, and a *load* is one query for pages.
 //!
-//! The [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another. A group stops loading once its
-//! own events take as much of the capacity as is still free. A single group therefore stops at half, and a slow destination cannot keep
-//! one that recovers later from loading its events.
+//! The *capacity* is the memory for all loaded events, and a group's *room* is how much more of it that group may take. The
+//! [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another.
+//!
+//! A group may take only as much as it leaves free. With 16 MiB, the first group stops at 8 MiB and a second one at 4 MiB, so
+//! a slow destination cannot keep one that recovers later from loading its events.
 
-/// A store answers a load with up to 4 MiB. Even if its events are larger than planned, that must leave room for other groups.
+/// One load can return up to 4 MiB, however little was planned, if its events are larger than expected. The capacity is
+/// several times that, so that such a load still leaves room for other groups.
 const MIN_CAPACITY_BYTES: usize = 16 << 20;
 /// The capacity allows this many small events even if the window is tiny, because each load costs a query.
 const MIN_CAPACITY_EVENTS: usize = 2000;
 /// An event counts as at most the capacity divided by this, so that a huge one does not stop all other groups.
 const MAX_EVENT_COST_DIVISOR: usize = 8;
-/// The room is divided among at most this many keys. More keys take turns, because smaller pages would cost the store too much.
+/// A group's room is divided among at most this many keys, because smaller pages would be inefficient to read. If there are
+/// more keys than the room has pages for, they *take turns*.
 const MAX_SHARING_KEYS: usize = 400;
-/// Keys that take turns wait until their room exceeds the capacity divided by this, so that one query loads many of them.
+/// If a group's keys take turns, it delays its next load until its room exceeds the capacity divided by this. One query then
+/// reads many pages, instead of one whenever a page's memory becomes free.
 const REFILL_DIVISOR: usize = 16;
 
-/// How much may be loaded. Costs are in bytes, and a minimum cost per event also limits the number of events.
+/// How much may be loaded. An event's *cost* is the bytes that it is charged, which is normally its size. Each costs at least
+/// `min_event_cost`, so the limit on bytes also limits the number of events.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadCapacity {
     bytes: usize,
@@ -37,10 +43,13 @@ pub(super) struct PagePlan {
 }
 
 impl LoadCapacity {
-    /// Loaded events count toward the window's events, but not its bytes. Unless the window is small, they get half of its events,
-    /// because a fuller window makes the relay park live events at once.
+    /// Derives the capacity from the window's limits, subject to the minimums above.
+    ///
+    /// Loaded events do not use the window's memory, and get the same amount again. But they do count toward its limit on
+    /// events, so they get only half of that. In a fuller window, the relay would park held events without the usual delay.
     pub fn for_window(window_events: usize, window_bytes: usize) -> Self {
         let events = (window_events / 2).max(MIN_CAPACITY_EVENTS);
+        // At least one byte per event keeps the minimum cost above zero.
         let bytes = window_bytes.max(MIN_CAPACITY_BYTES).max(events);
         Self { bytes, min_event_cost: bytes / events }
     }
@@ -53,14 +62,14 @@ impl LoadCapacity {
     /// How much more a group may load. `total_cost` is that of all loaded events, including the group's own.
     pub(super) fn room(self, group_cost: usize, total_cost: usize) -> usize {
         let free = self.bytes.saturating_sub(total_cost);
-        // Each further byte both adds to the group's cost and reduces what is free.
+        // The result `x` solves `group_cost + x == free - x`, at which point the group takes as much as it leaves free.
         free.saturating_sub(group_cost) / 2
     }
 
     /// Divides the room of a single group among `keys`, in pages of at most `max_events`.
     ///
-    /// Most sinks send a key's events one at a time, so a catch-up is as fast as its number of active keys. But a key idles between
-    /// two of its pages, so a page takes the key's whole share.
+    /// Most sinks send a key's events one at a time, so a catch-up is fastest if all keys have a page at once. Each page is
+    /// as large as that allows, because a key sends nothing while one page is deleted and the next is loaded.
     pub(super) fn plan_pages(
         self,
         keys: usize,

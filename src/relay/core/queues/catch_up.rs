@@ -18,11 +18,13 @@ use crate::primitives::failure::Failure;
 const RATE_WINDOW: Duration = Duration::from_secs(30);
 /// A shorter measurement gives no estimate.
 const MIN_RATE_WINDOW: Duration = Duration::from_secs(3);
-/// The store repeats a failed removal without telling the core, so this much silence counts as a failure.
+/// The status blames the store if a load or removal has had no answer for this long. The store retries a failed removal
+/// without telling the core, so silence is the only sign of that failure.
 const MAX_STORE_SILENCE: Duration = Duration::from_secs(10);
 
-/// How long the status shows a failed read of parked events. During an outage, the read is retried sooner than this. For an
-/// invalid event the retry can take ten minutes, which is too long to hide the event's own cause.
+/// How long the status shows a failed load. During an outage, a load is retried within 30 s, so a lasting failure stays
+/// visible. A poison event may not be loaded again for ten minutes. Without this limit, the status would blame the store for
+/// all that time, instead of saying how to fix the event.
 const LOAD_FAILURE_LIFETIME: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Default)]
@@ -41,8 +43,10 @@ impl CatchUpObserver {
         self.silent_since = None;
     }
 
-    /// Discards the measured rate, because newer events have filled the store as far as a catch-up may. A backlog of unknown
-    /// size is then waiting to refill it, so the rate says nothing about when the catch-up will end.
+    /// Discards the measured rate, because the limit on parking during a catch-up has been reached.
+    ///
+    /// A key's new events are parked behind its older ones, but only up to that limit. The rest wait in the source, and their
+    /// number is unknown, so the rate no longer says when the catch-up will end.
     pub(super) fn on_limit_reached(&mut self) {
         self.samples.clear();
     }

@@ -6,8 +6,8 @@
 
 use crate::relay::parked::ParkedTotals;
 
-/// A catch-up may fill half of the store. If an outage has filled more, the catch-up may refill half of what it removes, so that
-/// the store shrinks while the position still advances.
+/// A catch-up may fill the store up to half of its limit. If the outage has already filled more, one new event may be parked
+/// for every two that are delivered, so that the store shrinks while the confirmed position still advances.
 #[derive(Debug, Default)]
 pub(super) struct CatchUpLimit {
     events: UsageCeiling,
@@ -42,6 +42,8 @@ impl UsageCeiling {
         let removed = self.previous_usage.saturating_sub(usage);
         self.previous_usage = usage;
 
+        // Above half, the ceiling falls half as fast as the usage, and the difference is the room. Failing events are parked
+        // regardless of the ceiling, so it rises with the usage if that exceeds it.
         let half = store_limit / 2;
         let lowered = self.ceiling.saturating_sub(removed / 2);
         self.ceiling = if usage <= half { half } else { lowered.max(usage) };
@@ -57,7 +59,7 @@ mod tests {
     fn room_is_up_to_half_of_the_store_or_half_of_what_was_removed() {
         let totals = |events| ParkedTotals { events, bytes: events * 10 };
         let mut limit = CatchUpLimit::default();
-        // The store holds 100 events. Up to a usage of 50, the room is the rest of that half. The fall from 70 to 60 frees
+        // The store's limit is 100 events. Up to a usage of 50, the room is the rest of that half. The fall from 70 to 60 frees
         // 10 events, of which 5 may be refilled.
         for (usage, room) in [(10, 40), (50, 0), (70, 0), (60, 5), (65, 0), (45, 5), (55, 0)] {
             assert_eq!(limit.update(totals(usage), totals(100)), totals(room), "at {usage}");

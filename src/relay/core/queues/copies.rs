@@ -1,10 +1,13 @@
 //! Remembers which events in memory also have a copy in the store.
 //!
 //! With the route setting `refused: halt`, a rejected event and the later events of its key stay in memory. They are copied
-//! to the store, so that an operator's request such as `parked list` finds them. Copies also arise if the store cannot take
-//! an event but writes later ones of its key. A copy that outlived its event would be listed as waiting, or even be sent
-//! again. The copies are therefore tracked by the event's sequence number, which stays the same while the event is retried,
-//! held again or dead-lettered.
+//! to the store, so that an operator's request such as `parked list` finds them.
+//!
+//! Copies also arise if a write stores a key's later events but fails to store an earlier one. The later events then stay in
+//! memory behind the earlier one, although they have rows.
+//!
+//! A copy must be deleted once its event is delivered, or it would be listed as waiting, or even be sent again. Copies are
+//! tracked by the event's sequence number, which stays the same while the event is retried, held again or dead-lettered.
 
 use super::{HeldEvent, HeldEvents, Queues};
 use crate::outbox::Place;
@@ -17,7 +20,7 @@ pub(super) struct StoredCopy {
 }
 
 impl Queues {
-    /// Records that the store has just written this event.
+    /// Records that the store has just written a row for this event, which also stays in memory.
     pub(super) fn record_copy(&mut self, event: &HeldEvent) {
         self.copies.insert(event.number, StoredCopy { place: event.place, is_outdated: false });
     }
@@ -38,13 +41,15 @@ impl Queues {
     /// Schedules the deletion of a delivered or discarded event's copy. Does nothing if it has none.
     pub fn schedule_copy_removal(&mut self, number: u64) {
         if let Some(copy) = self.copies.remove(&number) {
-            // The copy is deleted with the next batch of delivered rows, but no retry waits for that.
+            // `retries.delivered` lists the rows to delete next. A parked event's entry names the retry that sent it, which
+            // cannot end until the row is gone. This event was sent from memory, so no retry waits for its row.
             let waiting_retry = None;
             self.retries.delivered.push((copy.place, waiting_retry));
         }
     }
 
-    /// Stops tracking a copy without deleting it, because that row now is a parked, dead or skipped event.
+    /// Stops tracking a copy without deleting it. Call this when the event leaves memory because it is parked, dead-lettered
+    /// or skipped, so that the row becomes its only record.
     pub fn keep_stored_row(&mut self, number: u64) {
         self.copies.remove(&number);
     }

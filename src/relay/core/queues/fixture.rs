@@ -15,7 +15,7 @@ pub struct ParkedKey {
     pub queues: Queues,
     /// Identifies the key's queue.
     pub queue: QueueId,
-    /// The key's failure group, which has the reason why it waits.
+    /// The group of keys that share this key's failure. It records the reason, and whether the destination has recovered.
     pub group: GroupId,
 }
 
@@ -29,17 +29,19 @@ impl ParkedKey {
             failure,
             event_id: "1".to_owned(),
             since: Timestamp::from_micros(0),
-            // The key has no failed attempt of its own.
+            // `age` is how long the event itself has been failing. This one was parked without an attempt.
             age: None,
         };
         let first = Place { commit_lsn: Lsn::new(1), ordinal: 0 };
         let ordering_key = Some(1);
         let queue = QueueId::new(sink, ordering_key, first);
 
+        // The limits are zero, which is enough because the tests park no further events.
         let store_limits = ParkedTotals::default();
         let mut queues = Queues::new(store_limits, LoadCapacity::default(), now);
         // Block the key as the start of a session does, when it finds parked events in the store.
         let stored = StoredQueue { id: queue, first, event_count: 3, cause };
+        // `reconcile` also drops the held events that an operator has skipped, of which there are none.
         let is_skipped = |_: &HeldEvent| false;
         queues.reconcile(vec![stored], is_skipped, now);
         let group = queues.group_of(queue).expect("a key with parked events has a group");
@@ -49,6 +51,7 @@ impl ParkedKey {
     /// Builds a key whose destination was unreachable, and accepts events again.
     pub fn after_outage(now: Instant) -> Self {
         let mut key = Self::failing(Failure::transient("connection refused"), now);
+        // One successful delivery makes the group count as recovered.
         key.queues.groups.get_mut(key.group).on_success();
         key
     }

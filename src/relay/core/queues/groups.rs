@@ -12,6 +12,9 @@
 //!
 //! A failure's *scope* says what is at fault: the event, which is then *invalid*, its destination or its sink. The scope is
 //! `Unknown` if it could be either the event or the destination.
+//!
+//! A *schema wait* is a group whose events match no loaded schema, and briefly wait for newer ones from the registry. That is
+//! routine, so it is not logged.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -33,15 +36,17 @@ const INVALID_EVENT_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
 /// One invalid event says nothing about the others, so this many keys are retried together.
 const INVALID_EVENT_PROBES: usize = 10;
-/// If keys can fail independently, each success lets this many skip their backoff, up to a limit. A recovered destination
-/// then drains at a growing rate, whereas one recovered key does not retry all the others.
+/// After a failure of unknown scope, each success grants this many *early retries*, in which a key skips its own backoff.
+/// If the destination has recovered, the retries then double with each round. If only one key has, just two are wasted.
 const EARLY_RETRIES_PER_SUCCESS: usize = 2;
 const MAX_EARLY_RETRIES: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
 const MAX_REJECTIONS: u32 = 3;
-/// Beyond this many groups, keys are grouped by sink and error code only, because every event can have its own destination.
+/// Beyond this many groups, keys are grouped by sink and error code only. A destination template can give every event a
+/// different destination, so the number of groups would otherwise be unbounded.
 const MAX_GROUPS: usize = 1000;
-/// Beyond this many groups, a new one is logged only once per [`LOG_INTERVAL`]. No more are logged as resolved at once.
+/// While this many groups exist, new ones are logged at most once per [`LOG_INTERVAL`]. It is also the most groups that one
+/// call of [`FailureGroups::remove_unused`] logs as resolved.
 const MAX_LOGGED_GROUPS: usize = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,7 +64,7 @@ pub struct Cause {
     pub event_id: String,
     /// The time of the first failure.
     pub since: Timestamp,
-    /// For how long this very event has failed. `None` if it was withdrawn without a failed attempt.
+    /// For how long this very event has been failing. `None` if it was taken back from its sink without being attempted.
     pub age: Option<Duration>,
 }
 
@@ -73,10 +78,10 @@ pub(super) struct FailureGroup {
     pub(super) key_count: usize,
     /// How many of its retries are running.
     pub(super) running_retries: usize,
-    /// How many bytes of the [load capacity](super::capacity) the events of those retries take.
+    /// How many bytes those retries have read from the store and still keep in memory, which [is limited](super::capacity).
     pub(super) loaded_cost: usize,
-    /// A sequence number of the last time that the group loaded stored events, or 0 while it is failing. Groups with lower
-    /// numbers are served first, so that they take turns.
+    /// Recovered groups take turns to read their parked events from the store. Turns are numbered across all groups, and this
+    /// is the group's latest one, or 0 while it is failing. The group with the lowest number goes next.
     pub(super) last_turn: u64,
     /// How often the group has backed off since its last success. It is 0 exactly if the group has recovered.
     pub(super) consecutive_failures: u32,
@@ -130,7 +135,8 @@ impl FailureGroup {
             return if is_probe_due { self.probes_per_round() } else { 0 };
         }
         match self.cause.failure.scope() {
-            // The keys that have failed may be at fault themselves, so only some of them skip their backoff.
+            // All *untried* keys, which have not failed themselves, may be retried. The others may be at fault, so each needs
+            // an early retry.
             FailureScope::Unknown => {
                 let allowed = self.waiting.untried_count() + self.early_retries;
                 // An idle group always retries one key, so that it keeps making progress.
@@ -144,6 +150,7 @@ impl FailureGroup {
     /// more of them than one round of probes covers.
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently()
+            // A key is not in `key_count` while its events are being retried from memory, so the retries are added.
             && self.key_count + self.running_retries > self.probes_per_round()
     }
 
@@ -159,11 +166,13 @@ impl FailureGroup {
         if self.cause.failure.is_caused_by_event() { INVALID_EVENT_PROBES } else { 1 }
     }
 
+    /// Records that a retry has settled an event, which makes the group recovered.
     pub(super) fn on_success(&mut self) {
         self.consecutive_failures = 0;
         self.early_retries = MAX_EARLY_RETRIES.min(self.early_retries + EARLY_RETRIES_PER_SUCCESS);
     }
 
+    /// Makes the group failing, and schedules its next probe.
     pub(super) fn back_off(&mut self, now: Instant) {
         self.retry_at = now + self.cause.backoff_policy().delay(self.consecutive_failures);
         self.consecutive_failures += 1;
@@ -177,13 +186,15 @@ impl FailureGroup {
         self.retry_at = now;
     }
 
-    /// Merges a new failure into the group's cause. The cause keeps naming the same event, unless that is probably no
-    /// longer waiting.
+    /// Merges a new failure into the group's cause.
+    ///
+    /// The cause names one event as an example, and keeps it so that the status is stable. The example is replaced only if it
+    /// has probably been delivered: no key is waiting, or the group has recovered and another invalid event now fails.
     fn update_cause(&mut self, Cause { event_id, failure, since, .. }: Cause) {
         let has_recovered = self.has_recovered();
         let known = &mut self.cause;
         known.since = known.since.min(since);
-        // An event's own failure, such as its size, must stay with that event's ID.
+        // An error such as "too large" describes one event, so it must never be shown with the ID of another.
         let is_other_invalid_event = failure.is_caused_by_event()
             && known.failure.is_caused_by_event()
             && known.event_id != event_id;
@@ -214,11 +225,11 @@ impl FailureGroups {
     /// expired, so that several failures of one retry count once.
     pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else {
-            // A wait for a schema refresh is routine, and is not logged.
             if cause.is_schema_wait() {
                 return self.insert(cause, now);
             }
             let Cause { destination, failure, event_id: event, .. } = &cause;
+            // `admit` returns `None` to suppress this warning, and otherwise how many it has suppressed since the last one.
             let suppressed = self.log_limit.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
             let is_within_log_limit = suppressed.is_some();
             if is_within_log_limit || self.all.len() < MAX_LOGGED_GROUPS {
@@ -291,10 +302,12 @@ impl FailureGroups {
         *streak = RejectionStreak { count, code, group: id };
     }
 
+    /// Whether any destination has a streak of rejections.
     pub fn has_rejections(&self) -> bool {
         !self.rejections.is_empty()
     }
 
+    /// Ends a destination's streak of rejections, because it has accepted an event.
     pub fn clear_rejections(&mut self, destination: &(SinkIndex, Destination)) {
         self.rejections.remove(destination);
     }

@@ -24,9 +24,10 @@ pub struct HeldEvent {
     pub destination: String,
     /// The record of its failed attempts, or `None` if it only waits behind another event.
     pub rejection: Option<Refusal>,
-    /// The state that it will have in the store. A `Halted` event stays in memory until it is delivered or skipped.
+    /// The state that its row will have in the store: parked, dead or `Halted`. The last means that the event has halted the
+    /// relay, as under `refused: halt`. It is then only copied to the store, and stays in memory until it is delivered or skipped.
     pub state: ParkedState,
-    /// A value was too large to be read, so the store can only refer to the outbox row for it.
+    /// The source left out a column value that exceeded the size limit. A retry from the store reads it from the outbox row.
     pub has_omitted_value: bool,
     /// When the event first failed or began to wait. The delay before it is parked counts from here.
     pub waiting_since: Instant,
@@ -40,8 +41,8 @@ pub(super) struct HeldEvents {
     pub(super) events: VecDeque<HeldEvent>,
     /// How many events at the front are being written.
     pub(super) writing_count: usize,
-    /// Nothing is written before this time. It is set when the store could not take the first event, because the later
-    /// ones must not be parked without it.
+    /// No event of this key is written before this time. It is set when the store could not take the key's first event, and
+    /// delays the later events too, because they must not be parked without the first.
     pub(super) next_write_at: Option<Instant>,
 }
 
@@ -71,6 +72,7 @@ impl HeldEvents {
         part_starts.into_iter().flatten().map(|event| event.place).min()
     }
 
+    /// Whether one of the events has halted the relay.
     pub(super) fn is_halted(&self) -> bool {
         self.events.iter().any(|event| event.state == ParkedState::Halted)
     }
