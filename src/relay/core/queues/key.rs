@@ -1,6 +1,6 @@
 //! Defines the identity and the state of one *blocked* ordering key, whose events wait in memory or in the store.
 //!
-//! Keys that share a failure form a *group*. A *retry* loads, sends and removes one *page* of a key's stored events:
+//! Keys that share a failure form a *group*. A *retry* loads, sends and removes one *page*, the oldest few of a key's stored events:
 //!
 //! ```text
 //! Waiting or Due ─▶ Loading ─▶ Sending ─────────────────▶ Removing ─▶ Waiting, Due or unblocked
@@ -31,14 +31,15 @@ pub struct QueueId {
 pub(super) enum KeyState {
     /// The key waits for its own backoff to end, or for its group to choose it for a retry.
     Waiting,
-    /// The key is retried without a backoff, because an operator has acted, its last page was delivered, or a queue that
-    /// it waited for has advanced.
+    /// The key is retried without a backoff. For example, an operator has asked for that, its previous page was delivered, or
+    /// an earlier event of the key that had no route is no longer in its way.
     Due,
     /// A page of its stored events is being read.
     Loading(RetryId),
     /// The page's events are queued for the sink or in flight.
     Sending(RetryId),
-    /// An event of the page, or an earlier one, has failed. The rest is taken back from the sink.
+    /// An event of the page, or an older event of the same key, has failed. The unsent rest of the page is taken back from
+    /// the sink, so that it does not overtake that event.
     Recalling(RetryId),
     /// The delivered events of the page are being deleted from the store.
     Removing(RetryId),
@@ -65,6 +66,7 @@ impl QueueId {
         Self { sink, key: key.to_be_bytes() }
     }
 
+    /// The hash of the ordering key, or of the place for an event without a key.
     pub fn ordering_key(self) -> u64 {
         u64::from_be_bytes(self.key)
     }
@@ -96,8 +98,9 @@ impl BlockedKey {
         if self.next_page_start == Place::MAX { None } else { Some(self.next_page_start) }
     }
 
-    /// Whether more events of this key may be parked now. They may not during a load or while its last page is retried,
-    /// because a key that keeps getting new events would then never leave the store.
+    /// Whether more events of this key may be parked now. They may not while its final page is retried, or while a page that
+    /// may be the final one is loading. New events wait in memory instead, and are sent from there. Otherwise, each page of a
+    /// busy key would be followed by another, and the key would never be unblocked.
     pub(super) fn accepts_writes(&self) -> bool {
         self.retry().is_none() || self.next_page().is_some()
     }

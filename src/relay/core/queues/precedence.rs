@@ -1,11 +1,13 @@
 //! Decides which earlier events an event must wait for. Parking checks this before it lets an event be sent.
 //!
-//! An event waits in the queue of its own sink and key. It also waits for earlier *unrouted* events of its key, which have no
-//! sink yet. A logical message also waits for earlier unreadable messages with its prefix, whose key could be any. An event
-//! never waits for another sink (guarantee 6).
+//! An event waits in the *queue* of its own sink and key. It also waits for earlier *unrouted* events of its key. Routing has
+//! failed for those, so they could belong to any sink, and have a queue without one. A logical message
+//! (`pg_logical_emit_message`) also waits for earlier messages with its prefix that could not be parsed, because their keys are
+//! unknown. An event never waits for the events of another sink.
 //!
-//! A *group* is the blocked keys that share a failure. A *page* is the stored events of a key that are being retried. To
-//! *recall* an event is to take it back from its sink before it is sent.
+//! A *group* is the blocked keys that share a failure. A *page* is the stored events of a key that are being retried, and the
+//! key's `next_page_start` is the place of its first stored event after those, or `Place::MAX` if none is known. To *recall* an
+//! event is to take it back from its sink before it is sent.
 
 use super::{GroupId, KeyState, QueueId, Queues};
 use crate::outbox::Place;
@@ -19,8 +21,9 @@ impl Queues {
 
     /// Finds a queue with an event that must precede the one at `place`, and returns that queue's group.
     ///
-    /// The event is routed to `target`. It comes from `current`, which is not searched. If it is a logical message,
-    /// `prefix_key` is the key under which unreadable messages with its prefix wait.
+    /// `current` is the queue in which the event has been waiting, and is not searched. `target` is its queue under the
+    /// present routes. The two differ if, for example, an unrouted event has gained a route. For a logical message,
+    /// `prefix_key` is the key under which unparsable messages with its prefix wait.
     pub fn predecessor_group(
         &self,
         current: QueueId,
@@ -29,6 +32,7 @@ impl Queues {
         place: Place,
     ) -> Option<GroupId> {
         for key in [Some(target.ordering_key()), prefix_key].into_iter().flatten() {
+            // The place is ignored here. It only identifies the queue of an event without a key.
             let routed = QueueId::new(target.sink, Some(key), place);
             for candidate in [routed.unrouted(), routed] {
                 if candidate != current
@@ -51,7 +55,8 @@ impl Queues {
         }
         let Some(key) = self.keys.get(&id) else { return false };
 
-        // The key may be blocked only by an unrouted event that follows this one, which need not wait then.
+        // Suppose that this is event 1 of its key, that event 2 is unrouted, and that event 3 waits in this queue behind
+        // event 2. The key is blocked, but only from event 2 on, so event 1 may stay.
         if let Some(unrouted) = self.first_unrouted_place(id)
             && place < unrouted
             && self.first_place(id).is_some_and(|first| unrouted < first)
@@ -59,7 +64,8 @@ impl Queues {
             return false;
         }
 
-        // The event may stay if it is ahead of the page that is being sent, and no earlier event is still stored or held.
+        // Otherwise, an event of a blocked key is recalled, with one exception. If the page that is being retried has newer
+        // events, they are queued behind this one, so it may stay unless an even older event is still stored or held.
         if !self.precedes_page(id, place) {
             return true;
         }
@@ -67,8 +73,8 @@ impl Queues {
         first_waiting < place
     }
 
-    /// Whether the event from the source at `place` precedes the last event of its key's page, and so was queued for the
-    /// sink before it. A page that is being recalled does not count.
+    /// Whether the key is retrying a page whose last event is newer than the event from the source at `place`. The latter is
+    /// then ahead of the page in the sink's lane. A page that is being recalled does not count, because it will not be sent.
     pub(super) fn precedes_page(&self, id: QueueId, place: Place) -> bool {
         let Some(key) = self.keys.get(&id) else { return false };
         let is_recalling = matches!(key.state, KeyState::Recalling(_));

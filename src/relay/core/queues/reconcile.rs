@@ -4,15 +4,16 @@
 //!
 //! | The key has | It becomes |
 //! |---|---|
-//! | A *page* of stored events that is being retried | `Stale`, and is reconciled again after that retry |
-//! | Other stored events | `Waiting` |
+//! | A *page*, or batch of stored events, that is being retried | `Stale`, and is reconciled again after that retry |
+//! | Other stored events | `Waiting` for its turn to be retried |
 //! | Only held events | `Due` for an immediate retry |
 //! | No events | Unblocked |
 //!
-//! A *group* is the keys that share a failure, which is its *cause*, and a backoff. A change is *uncertain* if an operator's
-//! request has failed, but may have been applied.
+//! A *group* is the keys that wait because of the same failure. That failure is the group's *cause*, and the group has one
+//! backoff for all its keys. A change is *uncertain* if an operator's request has failed, but may have been applied.
 //!
-//! A *queue* is the waiting events of one blocked key, so a `QueueId` identifies both.
+//! A *queue* is the waiting events of one key in one sink, and a `QueueId` identifies it. A key's events without a route have
+//! a queue of their own. Of its stored events, a key remembers only their number and the place at which its next page starts.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -60,6 +61,7 @@ impl Queues {
         self.has_uncertain_change = false;
         changed.sort_unstable();
         changed.dedup();
+        // Waiting, due and stale keys are each on a list, which they must leave before they get a new state.
         self.remove_from_lists(&changed);
 
         // The change may have removed the event that was failing, so their groups may retry at once.
@@ -69,7 +71,8 @@ impl Queues {
         }
         self.refresh_causes(groups, &stored);
 
-        // Select the stored queues to restore: those of new keys, and those of changed keys that are not being retried.
+        // Select the stored queues to *restore*, that is, to rebuild from the store's summary: those of new keys, and those
+        // of changed keys that are not being retried.
         let retrying = self.keys_retrying_a_page();
         let is_replaced =
             |id: &QueueId| changed.binary_search(id).is_ok() && !retrying.contains(id);
@@ -82,7 +85,8 @@ impl Queues {
             let Some(group) = self.group_of(id) else { continue };
             let Some(first_place) = self.first_place(id) else { continue };
             if retrying.contains(&id) {
-                // Which rows remain is known only once the page has its outcomes.
+                // Which rows remain is known only once the page's events are delivered or rejected. A stale key forgets its
+                // page, so record where that began, or other events could overtake it meanwhile.
                 self.update_stored(id, |key| key.next_page_start = first_place);
                 self.transition(id, group, KeyState::Stale);
                 continue;
@@ -101,18 +105,21 @@ impl Queues {
         for queue in stored {
             self.restore(queue, now);
         }
+        // If events without a route have gone, the later events of their keys may be able to continue.
         self.retry_keys_waiting_behind(&changed);
         self.groups.remove_unused();
         settled
     }
 
-    /// Retries the queues that start at `first_places`, at an operator's request. The store cannot select events that exist
-    /// only in memory, so the backoff of their groups is reset too.
+    /// Retries the queues that start at `first_places`, which the store has selected for an operator's request.
+    ///
+    /// The operator may also have meant events that exist only in memory, which the store cannot select. The backoff of every
+    /// group with such events is therefore reset too.
     pub fn retry_now(&mut self, first_places: &HashSet<Place>, now: Instant) {
         let is_selected =
             |id: &QueueId| self.first_place(*id).is_some_and(|first| first_places.contains(&first));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
-        // `is_copied` tells whether the store has an up-to-date copy of each held event.
+        // Held events can be copied to the store so that requests find them. `is_copied` says whether all of a key's are.
         let unstored =
             self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
         let unstored: Vec<QueueId> = unstored.collect();
@@ -131,13 +138,15 @@ impl Queues {
         let mut backoff = self.backoff(&cause, now);
         backoff.due = 0; // `due` counts from the start of the session, so the backoff has already ended.
 
-        // A queue that waits behind events of its key that have no route joins their group.
-        // Only a logical message has a prefix key. The queue is both the event's current queue and its target.
+        // If the key has earlier events without a route, this queue waits for them, and joins their group. The search takes
+        // an event's queue before and after rerouting, which are the same here. It can also look for earlier logical messages
+        // with the same prefix, but the store's summary names no prefix.
         let prefix_key = None;
         let predecessor = self.predecessor_group(id, id, prefix_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
+        // `reconcile` has reset the count of each changed key. A key with a count was already restored from an older queue.
         if self.keys.get(&id).is_none_or(|key| key.stored_count == 0) {
             self.set_state(id, group, KeyState::Waiting, backoff);
             self.update_stored(id, |key| {
@@ -154,7 +163,8 @@ impl Queues {
         for queue in stored {
             let Some(key) = self.keys.get(&queue.id) else { continue };
             let starts_at_same_event = match key.retry() {
-                // During a retry, the key does not know its first row. That is assumed to match, unless a change is uncertain.
+                // During a retry, `next_page_start` has moved past the key's first stored row, so the two cannot be compared.
+                // They are assumed to match, unless a failed request may have changed the rows.
                 Some(_) => !self.has_uncertain_change,
                 None => key.next_page_start == queue.first,
             };
@@ -178,11 +188,13 @@ impl Queues {
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
         let mut events = Vec::new();
         let mut ids = Vec::new();
-        // `replay` knows the stored events that the source sends again in this session.
+        // `replay` lists the stored events whose position is not confirmed yet, and `barrier_if_stored` returns `Some` for
+        // those. Only that matters here, not the barrier.
         let is_settled = |event: &HeldEvent| {
             is_skipped(event)
                 || self.replay.barrier_if_stored(event.place, event.id.as_bytes()).is_some()
         };
+        // The filter leaves out dead letters, which are held without blocking a key.
         for (id, held) in self.held.iter_mut().filter(|(id, _)| self.keys.contains_key(id)) {
             let (taken, kept): (VecDeque<_>, VecDeque<_>) =
                 held.events.drain(..).partition(is_settled);
@@ -205,6 +217,7 @@ impl Queues {
                 && groups.remove(&id)
             {
                 let known = &mut self.groups.get_mut(id).cause;
+                // Keep the group's destination, which is empty if the group stands for several.
                 *known = Cause { destination: known.destination.clone(), ..cause.clone() };
             }
         }

@@ -27,10 +27,12 @@ impl Replay {
         !self.is_pending
     }
 
-    /// Replaces the stored events. A replay starts if they reach beyond both the previous ones and what has been read.
+    /// Replaces the list of stored events, after the store has been read. A replay starts if the newest of them is newer than
+    /// both the previous list and everything that this session has read, because the source has yet to deliver it.
     pub fn set_stored(&mut self, stored: HashSet<(Place, String)>, barrier: Position) {
         let last_stored = stored.iter().map(|(place, _)| *place).max();
-        // This can also happen within a session, if an instance that has taken over has read and parked further events.
+        // A replay usually starts with the session. It can also start later, if another instance has taken over unnoticed, and
+        // has parked events that this one has not read yet.
         if let Some(new_last) = last_stored
             && self.last_stored.is_none_or(|previous_last| new_last > previous_last)
             && self.last_read.is_none_or(|last_read| new_last > last_read)
@@ -55,7 +57,8 @@ impl Replay {
             self.last_read = Some(place);
         }
         let barrier = self.barrier_if_stored(place, id)?;
-        // The replay ends here rather than at the commit, because the rest of the transaction may not fit into the window.
+        // End the replay now instead of at the transaction's commit. Events that wait behind the stored ones could fill the
+        // window before that commit is read, and no retry could free it while the replay lasts.
         if self.last_stored == Some(place) {
             self.is_pending = false;
         }

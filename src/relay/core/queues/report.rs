@@ -3,7 +3,8 @@
 //! A *group* is the keys that wait for one destination for the same reason, and the status shows each as an *obstacle*. While a
 //! group fails, its retries are *probes*. Once it has recovered, a *catch-up* delivers its events. An event is *halting* if it
 //! stays in memory and holds back the confirmed position, as under `refused: halt`.
-//! A key is *deferred* if this session does not retry its stored events.
+//! A key is *deferred* if its table may have older rows that are still unread, so that this session does not retry its stored events.
+//! A group's *cause* is its failure, with one affected event as an example. A *tick* is the core's periodic timer.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,7 @@ struct GroupCounts {
     keys_with_stored_events: u64,
     /// The keys whose stored events this session does not retry.
     deferred_keys: usize,
+    /// The group has a halting event.
     is_halted: bool,
 }
 
@@ -57,19 +59,20 @@ impl Queues {
         is_reachable: impl Fn(SinkIndex) -> bool,
         now: Instant,
     ) -> ParkedStatus {
+        // This says why the store cannot read or delete parked events, which prevents every retry of them.
         let retry_failure =
             if self.store.parked_events > 0 { self.catch_up.store_failure(now) } else { None };
 
         let mut obstacles = Vec::new();
         let mut keys = 0;
-        let mut unreported = 0;
+        let mut held_for_schema_refresh = 0;
         for (id, counts) in self.count_by_group() {
             keys += counts.keys_with_stored_events;
             let Some(group) = self.groups.all.get(&id) else { continue };
-            // Events that fail validation may wait until their schema has been reloaded from the registry.
-            // A wait for a schema refresh is too brief to report, unless it has stored events.
+            // In a *schema wait*, events that match no loaded schema wait for newer ones from the registry. That is normally too
+            // brief to report, unless it has lasted long enough for events to be stored.
             if counts.stored_events == 0 && group.cause.is_schema_wait() {
-                unreported += counts.held_events;
+                held_for_schema_refresh += counts.held_events;
                 continue;
             }
             obstacles.push(describe_group(
@@ -95,7 +98,12 @@ impl Queues {
             settled: self.store.dead_events,
             bytes: self.store.bytes,
             keys,
-            waiting: if self.is_empty() { 0 } else { self.held_count as u64 - unreported },
+            // `waiting` counts the held events. If no key is blocked, those can only be dead letters that are about to be stored.
+            waiting: if self.is_empty() {
+                0
+            } else {
+                self.held_count as u64 - held_for_schema_refresh
+            },
             max_events: self.store.limits.events,
             max_bytes: self.store.limits.bytes,
             failure: write_failure,
@@ -128,6 +136,7 @@ impl Queues {
         for retry in self.probes() {
             let counts = by_group.entry(retry.group).or_default();
             counts.probes_in_flight += retry.in_flight as u64;
+            // The retry has taken a halting event out of `held` to send it.
             if matches!(retry.kind, RetryKind::Held { is_halted: true }) {
                 counts.is_halted = true;
             }
@@ -135,7 +144,7 @@ impl Queues {
         by_group
     }
 
-    /// Why the store accepts no events.
+    /// Why the store accepts no events: it is full, or the last write has failed. Returns `None` if it accepts them.
     pub fn write_failure(&self) -> Option<String> {
         let events = self.store.total_events();
         let bytes = self.store.bytes;
@@ -216,8 +225,8 @@ impl Queues {
             .collect()
     }
 
-    /// The relay's state if there are halting events, with a reason that names the oldest of them. The relay is only
-    /// blocked if all of those have transient failures, and is halted otherwise.
+    /// The relay's state if there are halting events, with a reason that names the oldest few. It is `Blocked` if all the named
+    /// events have transient failures, which need no operator, and `Halted` otherwise.
     pub fn halted_state(&self) -> Option<State> {
         let mut halting = self.halting_events();
         let more = halting.len().saturating_sub(MAX_NAMED_EVENTS);
@@ -228,6 +237,7 @@ impl Queues {
 
         let sentence = |halting_event: &HaltingEvent<'_>| {
             let HaltingEvent { id: event, destination, failure, .. } = *halting_event;
+            // `label` shortens the name for display. The name is empty if the destination is unknown.
             let to = match Destination::label(destination) {
                 "" => String::new(),
                 name => format!(" to `{name}`"),
@@ -267,6 +277,8 @@ impl Queues {
         let own_failure = event.rejection.as_ref().map(|refusal| &refusal.failure);
         let is_catching_up = !self.deferred.contains(id)
             && self.group_of(*id).is_some_and(|group| self.groups.is_catching_up(group));
+        // Show the event's own failure if the event is at fault or has no group. Otherwise, the group says more about what
+        // the event is waiting for now.
         let reason = match (own_failure, cause) {
             (Some(own_failure), cause) if cause.is_none() || own_failure.is_caused_by_event() => {
                 own_failure.to_string()
@@ -291,6 +303,7 @@ fn describe_group(
 ) -> ObstacleStatus {
     let Cause { sink, destination, failure, event_id: event, since, .. } = group.cause.clone();
     let is_held_up_by_store = counts.stored_events > 0 && is_store_failing;
+    // A recovered group is shown as catching up only if nothing else keeps its events from being delivered.
     let catching_up = group.is_catching_up()
         && counts.deferred_keys < group.key_count
         && sink.is_none_or(is_reachable)
@@ -304,6 +317,7 @@ fn describe_group(
         fix_for(&failure)
     };
 
+    // A key leaves its group while its held events are retried, so a group without keys is described by its retries.
     let key_count = if group.key_count == 0 { group.running_retries } else { group.key_count };
     ObstacleStatus {
         sink: sink.map(sink_name).unwrap_or_default(),
@@ -313,7 +327,6 @@ fn describe_group(
         fix,
         since,
         event,
-        // A key leaves its group while its held events are retried, so a group without keys is described by its retries.
         events: if group.key_count == 0 {
             counts.probes_in_flight
         } else {
@@ -326,7 +339,8 @@ fn describe_group(
     }
 }
 
-/// The fix to show for a failure. It is `None` only if the event may be skipped, which the status then suggests.
+/// The fix to show for a failure. It is `None` if no fix is known, and the event is at fault itself or matches no route
+/// (`may_skip`). The status then suggests skipping the event.
 fn fix_for(failure: &Failure) -> Option<String> {
     match failure.known_fix() {
         Some(known_fix) => Some(known_fix.to_owned()),
@@ -358,10 +372,10 @@ mod tests {
     use crate::relay::core::queues::fixture::ParkedKey;
     use crate::relay::parked::ParkedTotals;
 
-    /// Takes a sample as a tick does, and returns the status while every broker is up.
+    /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status while every broker is up.
     fn status_at(queues: &mut Queues, now: Instant) -> ParkedStatus {
         queues.observe_catch_up(now);
-        queues.report(|_| String::new(), |_| true, now)
+        queues.report(|_sink| String::new(), |_sink| true, now)
     }
 
     #[test]
@@ -422,6 +436,7 @@ mod tests {
         let dead_events = 9;
         let bytes = 900;
         queues.store.set_usage(dead_events, bytes);
+        // There are no groups, so the callbacks for a sink's name and reachability are never called.
         let status = queues.report(|_| String::new(), |_| true, now);
         let used_fraction = status.fill_ratio();
         assert_eq!((status.events, status.settled, used_fraction), (0, 9, Some(0.9)));

@@ -10,7 +10,11 @@
 //!
 //! A *load* is the store job that reads pages, and a *removal* is the one that deletes delivered rows. After a failure, the rest
 //! of a page is *recalled* from the sink unsent. Held events are released only after the key's last stored row is removed.
-//! A *group* is the keys that share a failure. It has *recovered* once a retry succeeds, and its keys then take *turns*.
+//!
+//! A *group* is the keys that share a failure. It has *recovered* once a retry succeeds. The *load capacity* is the limited
+//! memory for loaded events, so recovered groups and their keys take *turns* of one page each. A `Stale` key is not retried until
+//! the store has been read again. A key's *unrouted* events, for which routing has failed, wait in a separate queue without a sink.
+//!
 //! As a place, `Place::MAX` means that there is no such event.
 //! A `QueueId` identifies an ordering key together with its sink. An event's `Origin` says which retry, if any, has sent it.
 
@@ -24,9 +28,11 @@ use crate::outbox::Place;
 use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState};
 
-/// Delivered rows are removed without delay once one in this many retries has nothing else left to do.
+/// A page is *finished* once all its events have an outcome, so that its key only waits for the removal. The removal becomes
+/// urgent once at least one in this many running retries has a finished page.
 const RETRIES_PER_FINISHED_PAGE: usize = 16;
-/// Each event that a retry settles earns this many further retries of failing keys.
+/// A token bucket, `budgets.failing_keys`, limits how often keys that have failed are retried, at one token per retry. Each
+/// event that a retry settles adds this many tokens, so that retries speed up while they succeed.
 const RETRY_TOKENS_PER_SUCCESS: f64 = 2.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -36,7 +42,7 @@ pub struct RetryId(u32);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyRetry {
     pub(super) queue: QueueId,
-    /// The key's group when the retry began. It counts as recovered if the retry succeeds.
+    /// The key's group when the retry began. That group counts as recovered if the retry succeeds.
     pub(super) group: GroupId,
     pub(super) kind: RetryKind,
     /// How many of the retry's events are queued for the sink or in flight.
@@ -73,12 +79,12 @@ pub(super) struct Retries {
     pub(super) loaded_events: usize,
     /// What those events take of the [capacity](super::capacity).
     pub(super) loaded_cost: usize,
-    /// How many pages have got their last outcome since the latest removal began. Their keys idle until the next one.
+    /// How many pages have finished since the latest removal began. Their keys are idle until the next removal.
     finished_pages: usize,
     /// The retries whose pages the pending load is reading.
     pub(super) loading: Vec<RetryId>,
-    /// The rows for the next removal, each with the retry that delivered it. That is `None` for the stored copy of an event
-    /// that was delivered from memory.
+    /// The rows for the next removal, each with the retry that delivered it. The retry is `None` if the event was sent from
+    /// memory, and the row is only a copy of it, such as one that was stored for operators to list.
     pub(super) delivered: Vec<(Place, Option<RetryId>)>,
     /// The rows of the pending removal, in the same form.
     pub(super) removing: Vec<(Place, Option<RetryId>)>,
@@ -94,8 +100,8 @@ impl Queues {
         self.retries.delivered.iter().map(|(place, _)| *place)
     }
 
-    /// Takes the store's answer to a load, and returns the events to send. The store omits the pages for which its answer
-    /// had no room, and their keys wait again.
+    /// Takes the store's answer to a load, and returns the events to send. An answer has a size limit, so it can lack some of
+    /// the requested pages, whose keys then wait again.
     pub fn on_loaded(&mut self, pages: Vec<ParkedPage>) -> Vec<(QueueId, RetryId, ParkedEvent)> {
         let mut pages: HashMap<_, _> = pages.into_iter().map(|page| (page.first, page)).collect();
         let mut events = Vec::new();
@@ -124,6 +130,7 @@ impl Queues {
             self.advance_retry(retry);
         }
 
+        // The average size determines how many events the next load asks for.
         let bytes: usize = events.iter().map(|(.., loaded)| loaded.event.tuple.size()).sum();
         if let Some(average) = bytes.checked_div(events.len()) {
             self.recent_event_size = average;
@@ -136,7 +143,8 @@ impl Queues {
     fn accept_page(&mut self, id: QueueId, retry: RetryId, page: ParkedPage) -> Vec<ParkedEvent> {
         let ParkedPage { first, mut events, next } = page;
         let first = events.first().map_or(first, |it| it.place);
-        // The first event is kept even behind an unrouted one. Parking then finds out that it must wait, and records why.
+        // Cut the page at the key's first unrouted or held event. The page's first event is kept even if an unrouted one
+        // precedes it. The caller checks each event before sending it, and then blocks the key with the unrouted event's failure.
         let unrouted_limit =
             self.first_unrouted_place(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
         let limit = unrouted_limit.min(self.first_held_place(id));
@@ -144,7 +152,8 @@ impl Queues {
 
         let page_len = events.len() as u32;
         self.update_stored(id, |key| {
-            // An operator may have added or deleted rows, so the count is corrected. A further page has at least one event.
+            // An operator may have added or deleted rows, so correct the count. `next` is the place of the first event after the
+            // page. If there is one, the store has at least one event more than the page, and otherwise exactly the page.
             key.stored_count =
                 if next.is_some() { key.stored_count.max(page_len + 1) } else { page_len };
             let first_cut_off = events.get(count).map(|event| event.place);
@@ -166,7 +175,8 @@ impl Queues {
         group.loaded_cost += count * cost_per_event;
         self.retries.loaded_events += count;
         self.retries.loaded_cost += count * cost_per_event;
-        // A turn counts only now, because the store omits the pages that do not fit into its answer.
+        // The group with the lowest `last_turn` loads next. It is updated here rather than when the page is requested, so that
+        // a group does not lose its turn if the store's answer lacks its page.
         if group.has_recovered() {
             self.turns_taken += 1;
             group.last_turn = self.turns_taken;
@@ -231,8 +241,8 @@ impl Queues {
         !(self.retries.removing.is_empty() && self.retries.delivered.is_empty())
     }
 
-    /// Whether so many keys idle that the removal should not wait for the next tick. A removal has the fixed cost of a commit, so
-    /// one for every acknowledgement would keep the database busy for as long as parked events are delivered.
+    /// Whether so many keys wait for a removal that it should start now, instead of at the core's next periodic tick. Removals
+    /// are batched because each costs a commit, and one per acknowledgement would keep the database busy.
     pub fn is_removal_urgent(&self) -> bool {
         self.retries.finished_pages * RETRIES_PER_FINISHED_PAGE >= self.retries.all.len()
     }
@@ -357,6 +367,7 @@ impl Queues {
         }
 
         let Some((id, key)) = owner else { return Vec::new() };
+        // A delivery resets the key's backoff to the default and a rejection sets it, so the default means that nothing failed.
         let was_page_delivered =
             key.state == KeyState::Removing(retry) && key.backoff == KeyBackoff::default();
         if awaiting_removal > 0 {
@@ -368,7 +379,8 @@ impl Queues {
             self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);
-            // The key is now last in its list. If its page was not loaded, it moves to the front, and so keeps its turn.
+            // `transition` has appended the key to a waiting list of its group. `key` still has the previous state: if that is
+            // `Loading`, no page was sent, so the key is rotated to the front of the list and keeps its turn.
             if key.state == KeyState::Loading(retry) {
                 self.groups.get_mut(key.group).waiting.list_for(key.backoff).rotate_right(1);
             }
