@@ -1,5 +1,8 @@
 //! Decides when a Kafka sink's producers accept events, and when they are replaced or resized.
 //!
+//! A pool has several producers because each allows only five requests in flight per broker, and each request carries one partition.
+//! The pool's *size* is its number of producers. `scaling` chooses that size, and `assignment` chooses each partition's producer.
+//!
 //! The diagram shows the phases of the pool, and the [`Action`]s that lead from one to the next.
 //!
 //! ```text
@@ -12,9 +15,13 @@
 //! until the old ones have nothing in flight (the *drain*), and then switches. Independently of its phase, the pool is
 //! *open* while it accepts events, and otherwise *closed*.
 //!
-//! A broker accepts any first sequence number from a new producer, so a second batch could overtake a rejected first one.
-//! A partition therefore changes its producer only together with all others, and with nothing in flight. `Report::Reset`
-//! then restarts the relay's *slow start*, which sends only one event per partition until that one is acknowledged.
+//! A broker accepts any first sequence number from a new producer, so a second batch could overtake a rejected first one. The relay's
+//! *slow start* prevents that: it sends only one event per partition until that one is acknowledged. `Report::Reset` restarts the slow
+//! start, but it does so for all partitions, and makes the relay send every unacknowledged event again. A partition therefore changes its
+//! producer only together with all others, and with nothing in flight.
+//!
+//! The sink's reports wait in a *mailbox* until the relay takes them. A pool that reopens accepts events only once the relay has taken
+//! the report that says so. A relay that had not yet seen a reset would send new events ahead of those that it must send again.
 //!
 //! This module reads no clock. The sink's [driver](super::driver) supplies the observations and carries out the actions.
 
@@ -42,17 +49,18 @@ const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
 const SILENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The poll interval while nothing is in flight.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The brokers are silent if they acknowledge nothing for as long as the measured latency, within these limits.
+/// The brokers count as *silent* once they have acknowledged nothing for longer than the measured latency. For this purpose, the latency
+/// is clamped between these two values.
 const MIN_SILENCE: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// How long a drain may take while acknowledgements keep arriving. It is abandoned sooner if the brokers are silent.
-/// A drain needs a request for each busy partition, which takes 13 s for 128 partitions at 500 ms per write.
+/// A drain needs one request per partition with events in flight. With five at a time and 500 ms per write, 128 partitions take 13 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request from the relay to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    /// Purge the events in flight, and accept none until a broker answers.
+    /// Purge the events in flight, so that the relay can park them during an outage. Accept no more until a broker answers.
     Withdraw,
     /// Purge the events of a hanging broker after a shorter timeout than usual, because the relay's window is full.
     WithdrawStalled,
@@ -69,12 +77,13 @@ pub(super) struct Observation {
     pub(super) accepts_events: bool,
     /// Whether the cluster is healthy, throttled or degraded, which decides whether the pool may be resized.
     pub(super) cluster: ClusterState,
-    /// How the relay sends. It is `OneByOne` while the sink searches for the event that got a batch rejected.
+    /// How the relay sends. It is normally `SlowStart`. After a batch was rejected, it is `OneByOne`: each partition has a single event in
+    /// flight, so that the next rejection identifies the event at fault.
     pub(super) pace: Pace,
     /// The number of topics that are in use.
     pub(super) active_topics: usize,
-    /// Whether working producers should be exchanged, because their properties are outdated or most of their topics are
-    /// unused. That is done as a resize to the same size, so it duplicates no event.
+    /// Whether working producers should be exchanged for new ones, either because the cluster has turned out to need other properties, or to
+    /// free librdkafka's state for topics that are no longer used. That is done as a resize to the same size, so it duplicates no event.
     pub(super) needs_renewal: bool,
     /// Whether [`Action::Connect`] has succeeded, or `None` if there is no result yet.
     pub(super) has_connected: Option<bool>,
@@ -257,7 +266,9 @@ impl Pool {
 
         if let Some(reason) = observed.replacement {
             let size = match reason {
+                // A failed delivery does not suggest too many producers. Nor does a planned replacement, for example to lower the batch size.
                 Replacement::Failed | Replacement::Planned => self.size(),
+                // The relay has taken its events back during an outage, so restart with no more than the minimum.
                 Replacement::Withdrawn => self.size().min(self.scaling.min_size()),
                 // A broker's connection limit can cause a timeout or a disconnection, so restart with one producer. The pool
                 // then grows by resizing, which tests the new connections first.
@@ -282,6 +293,8 @@ impl Pool {
 
     /// Starts, advances or abandons a resize. Returns `None` if the driver has nothing to do for it now.
     fn step_resize(&mut self, observed: Observation, now: Instant) -> Option<Action> {
+        // The pool must not be resized while the brokers are silent, after a withdrawal, or while events are sent one by one.
+        // Treating the cluster as degraded both prevents a resize and abandons one in progress.
         let is_disturbed =
             self.is_silent(now) || !observed.accepts_events || observed.pace == Pace::OneByOne;
         let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
@@ -292,6 +305,7 @@ impl Pool {
                 let size =
                     match self.scaling.decide(self.size(), cluster, observed.active_topics, now) {
                         Some(new_size) => new_size,
+                        // The load calls for no other size. A renewal still waits for a healthy cluster, and for the backoff after a failed resize.
                         None if observed.needs_renewal && self.scaling.may_renew(cluster, now) => {
                             self.size()
                         }

@@ -8,9 +8,11 @@ use foldhash::HashMap;
 use crate::sink::Lane;
 use crate::sink::kafka::partition;
 
-/// Limits the producers that topics use beyond their first, summed over all topics. This bounds memory, because a
-/// producer keeps statistics and state for every partition of each topic that it has written to. The busiest topics tend
-/// to send first, so they get the extra producers.
+/// Limits how widely topics are spread over the producers. Every topic may use one producer, and each further one counts towards this
+/// limit, which all topics share. For example, a topic whose partitions use three producers counts as two.
+///
+/// This bounds memory, because a producer keeps statistics and state for every partition of each topic that it has written to. Extra
+/// producers go to the topics that send first, which tend to be the busiest.
 pub(super) const MAX_EXTRA_TOPIC_PRODUCERS: usize = 256;
 
 #[derive(Debug)]
@@ -37,6 +39,7 @@ struct AssignedPartition {
 /// The load on one producer's connection to one broker, as numbers of partitions.
 #[derive(Debug, Default)]
 struct ConnectionLoad {
+    /// The number of partitions that use this connection.
     assigned: usize,
     /// The number of partitions with events in flight. Each needs at least one request.
     busy: usize,

@@ -1,8 +1,12 @@
 //! Chooses the number of producers in a Kafka sink's pool, which is its *size*.
 //!
-//! The size doubles while requests queue in the client, returns to its old value if that did not help, and halves when
-//! the pool is idle. The load is measured in consecutive *periods*, and a decision is made at the end of each. A partition
-//! is *busy* while it has events in flight. The pool supplies the samples and the time, and carries out the resizes.
+//! A partition is *busy* while it has events in flight. Each busy partition needs a request of its own, and a producer allows only
+//! `MAX_IN_FLIGHT` requests per broker connection. Further requests queue in librdkafka, and more producers shorten that queue.
+//!
+//! The size doubles while requests queue, returns to its old value if that did not help, and halves when the pool is idle. The load is
+//! measured in consecutive *periods*, and a decision is made at the end of each. The pool supplies the samples and the time, and carries
+//! out the resizes. A resize connects a whole new set of producers, stops sending until nothing is in flight, and then switches to them.
+//! It is *abandoned* if it cannot complete. New producers are measured only after a short *warm-up*.
 //!
 //! | State | Condition | Next state |
 //! |---|---|---|
@@ -30,7 +34,8 @@ const MIN_PERIOD: Duration = Duration::from_millis(700);
 const MIN_SATURATED_FRACTION: f64 = 0.75;
 /// One producer is enough below this latency. More would save little time, and cost the broker more requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
-/// With more active topics than this, the pool is kept at its minimum size, because every producer keeps statistics for its topics.
+/// With more topics in use than this, the pool is kept at its minimum size. Every producer keeps statistics for each of its topics, so more
+/// producers would cost too much memory.
 pub(super) const MAX_TOPICS_TO_GROW: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
@@ -42,9 +47,9 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to back off before the next resize, after one that failed or did not help.
 const RESIZE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
-/// From this latency on, growth is judged by the rate of requests. The latency and the rate of events would mislead: the
-/// queue is still building up before the resize, and afterwards the pool delivers the backlog that arose while the resize
-/// waited for the events in flight.
+/// From this latency on, growth is judged by the rate of completed requests, because the other two measures would mislead. The latency
+/// before the resize is understated, as the queue is still building up. Both the latency and the rate of events after it are inflated by
+/// the backlog that arose while sending was stopped for the resize.
 const HIGH_LATENCY: Duration = Duration::from_secs(1);
 /// Caps the measured latency, and thereby the length of a period and the delay before new producers are measured.
 const MAX_LATENCY: Duration = Duration::from_secs(5);
@@ -54,7 +59,7 @@ pub(in crate::sink::kafka) enum ClusterState {
     Healthy,
     /// A broker is enforcing a quota. All producers share that quota, so adding more would not help.
     Throttled,
-    /// A broker is unreachable, or a partition is stalled for another reason than queued requests.
+    /// A broker is unreachable, or a partition's acknowledgement is overdue by more than the queue of requests explains.
     Degraded,
 }
 
@@ -141,7 +146,8 @@ impl Measurement {
 
     /// Whether this period has improved enough on `other` to justify the pool's growth.
     fn is_better_than(self, other: Self) -> bool {
-        // Without a queue, the rate of requests shows the demand and not the capacity.
+        // At a high latency, compare the rates of requests, but only if requests still queue. Otherwise the producers have spare capacity,
+        // so their rate shows how much there was to send, and not how much they could send.
         if other.has_high_latency() && self.is_saturated() {
             return self.request_rate() > other.request_rate() * MIN_GAIN;
         }
@@ -218,7 +224,7 @@ impl Scaling {
         }
 
         let doubled = (size * 2).min(self.max_size);
-        // Tests can force a resize at a fixed interval, which cycles through 1, 2, 4 and 8 producers.
+        // Tests can force a resize at a fixed interval, which cycles through 1, 2, 4 and 8 producers. `busy_at` then serves as its timer.
         if let Some(interval) = sabotage::resize_interval() {
             if now < self.busy_at + interval {
                 return None;
@@ -228,9 +234,11 @@ impl Scaling {
         }
 
         let period = self.end_period_if_due(size, now)?;
+        // Return to the minimum size if there are too many topics, or if the pool has restarted with a single producer after a failure.
         if size < self.min_size || active_topics > MAX_TOPICS_TO_GROW {
             self.state = ScalingState::Steady;
-            // Without an active topic, a resize has no leader to test the new connections with.
+            // A resize tests its new producers by connecting them to the leaders of the topics in use. Without such a topic, it could not
+            // show that the brokers accept more connections, so wait for one.
             let may_resize = active_topics > 0 && now >= self.retry_at;
             if may_resize && size != self.min_size {
                 return Some(self.min_size);
@@ -238,7 +246,8 @@ impl Scaling {
             return None;
         }
 
-        // Growth must beat the better of two periods, so that the end of a spike does not count as a gain.
+        // If the pool grows now, the better of the last two periods is what it must beat. Compared with a single bad period, a load spike that
+        // ends by itself would look like a gain from the growth.
         let previous = self.previous_period.replace(period);
         let baseline = previous.map_or(period, |it| it.best(period));
 
@@ -261,7 +270,8 @@ impl Scaling {
         if now < self.retry_at {
             None
         } else if doubled > size && now > self.unsaturated_at + STATISTICS_INTERVAL {
-            // Requests have queued for a whole statistics interval, which would have revealed a quota as the cause.
+            // Requests have queued for a whole statistics interval. If a quota were the cause, the statistics would by now have shown the
+            // throttling, so more producers may help.
             self.state = ScalingState::EvaluatingGrowth { from: size, baseline };
             Some(doubled)
         } else {
@@ -272,7 +282,8 @@ impl Scaling {
         }
     }
 
-    /// Whether the producers may be exchanged for as many new ones, without disturbing a resize or a cluster that has a problem.
+    /// Whether the producers may be *renewed* now: exchanged for the same number of new ones, for example to apply other properties. This
+    /// waits until the cluster is healthy, no growth is being evaluated or undone, and the backoff has ended.
     pub(super) fn may_renew(&self, cluster: ClusterState, now: Instant) -> bool {
         cluster == ClusterState::Healthy
             && matches!(self.state, ScalingState::Steady)
@@ -297,7 +308,7 @@ impl Scaling {
         Some(period)
     }
 
-    /// Whether the resize under way is still wanted.
+    /// Whether the resize under way is still wanted. Throttling cancels only growth, because more producers would share the same quota.
     pub(super) fn may_continue(&self, cluster: ClusterState) -> bool {
         match cluster {
             ClusterState::Healthy => true,
@@ -311,8 +322,8 @@ impl Scaling {
         self.latency
     }
 
-    /// Discards the measurements of the old producers, and delays the next period. New producers start with one event in
-    /// flight per partition, which would distort it.
+    /// Discards the measurements of the old producers, and begins the warm-up of the new ones. At first, these have only one event in flight per
+    /// partition, so measuring them at once would understate their capacity.
     pub(super) fn on_created(&mut self, now: Instant) {
         self.current_period = Measurement::default();
         self.previous_period = None;
@@ -320,8 +331,8 @@ impl Scaling {
         self.sampled_at = now + (MIN_PERIOD / 2).max(self.latency * 2);
     }
 
-    /// Records that the pool is being replaced by `size` producers. If that leaves it no larger than before its last growth,
-    /// there is no growth left to evaluate.
+    /// Records that all producers are being closed outside a resize, for example after a failure, and that `size` new ones will follow. If that
+    /// undoes the growth that is being evaluated, the evaluation ends.
     pub(super) fn on_replaced(&mut self, size: usize) {
         if matches!(self.state, ScalingState::EvaluatingGrowth { from, .. } if from >= size) {
             self.state = ScalingState::Steady;

@@ -1,11 +1,17 @@
 //! Tests the producer pool's invariants under random histories, and the sizes that it chooses under simulated load.
 //!
 //! The pool's *size* is its number of producers. A resize connects new producers, and *drains* the old ones by waiting for
-//! their events in flight. A *renewal* is a resize to the same size. New producers are announced by a *reset* report,
-//! which the relay must take from the sink's mailbox before it sends again.
+//! their events in flight. It is *abandoned* if either step fails. A *renewal* is a resize to the same size. A *replacement*
+//! does not wait: it discards the events in flight, closes the producers, and creates new ones after a backoff.
+//!
+//! New producers are announced by a *reset* report, which the relay must take from the sink's mailbox before it sends again. The relay then
+//! repeats its unacknowledged events, and begins a *slow start*: one event per partition, until that one is acknowledged.
+//!
+//! To park events, the relay *withdraws* them from the sink. `Command::Withdraw` takes back all that are in flight, after which the sink
+//! accepts none until a broker answers. `WithdrawStalled` concerns only those of a hanging broker, and the model ignores it.
 //!
 //! `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000 ticks, which is 20 s. `Assignment::new(n)` is the part of a pool
-//! that maps partitions to its `n` producers.
+//! that maps partitions to its `n` producers. The submodule `slow_broker` tests growth with a more detailed model of slow writes.
 
 mod slow_broker;
 
@@ -19,6 +25,8 @@ use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS_TO_GROW};
 use super::*;
 use crate::sink::kafka::partition::{self, lane};
 
+/// What the driver observes when nothing is wrong. `SlowStart` is the relay's normal way of sending, and `has_connected` is `None` because
+/// no resize is connecting new producers.
 const HEALTHY: Observation = Observation {
     replacement: None,
     accepts_events: true,
@@ -48,6 +56,7 @@ struct Model {
     observed: Observation,
     /// The number of new producers, while a resize is in progress.
     connecting: Option<usize>,
+    /// Whether the new producers of a resize succeed in connecting.
     can_connect: bool,
     /// The lane of each event in flight, oldest first.
     in_flight: VecDeque<Lane>,
@@ -61,6 +70,7 @@ struct Model {
     reports_taken: u64,
     /// Whether the pool has declined an event, and the relay has taken no new report since.
     is_relay_waiting: bool,
+    /// Whether a replacement has closed the producers, and has not created the new ones yet.
     are_producers_closed: bool,
     /// The pool's size after each resize or replacement.
     sizes: Vec<usize>,
@@ -92,6 +102,7 @@ impl Model {
     fn send(&mut self, partition: u32, leader: i32) {
         let topic_index = 0;
         let lane = lane(topic_index, partition);
+        // `admit` returns the index of the partition's producer, or `None` if the pool declines the event.
         let Some(producer) = self.pool.admit(lane, leader, self.reports_taken) else {
             self.is_relay_waiting = true;
             return;
@@ -142,8 +153,10 @@ impl Model {
                 assert!(size != self.pool.size() || self.observed.needs_renewal);
                 assert!(self.connecting.replace(size).is_none());
             }
+            // The drain has ended, so the resize switches to the new producers.
             Action::Switch(_) => {
                 let size = self.connecting.take().unwrap();
+                // Only shrinking is allowed while the cluster is not healthy.
                 assert!(size < self.pool.size() || self.observed.cluster == ClusterState::Healthy);
                 assert!(self.observed.replacement.is_none(), "a failure was discarded");
                 self.activate(size);
@@ -152,6 +165,7 @@ impl Model {
                 self.connecting = None;
                 self.abandoned_resizes += 1;
             }
+            // The pool accepts events again with the same producers, from when the relay has taken the report that says so.
             Action::Resume => {
                 assert!(self.observed.accepts_events);
                 self.last_report += 1;
@@ -216,6 +230,7 @@ impl Model {
             }
             // New producers can connect in about two cases out of three.
             3 => self.can_connect = value > 20,
+            // librdkafka's queue is full, so the pool declines events until its next `Action::Resume`.
             4 => self.pool.on_queue_full(),
             // Up to three minutes pass, and up to 100 events are acknowledged.
             5 => self.step(u64::from(value) * 3000, 100),
@@ -223,6 +238,7 @@ impl Model {
             6 | 7 => self.step(u64::from(value) * 20, 0),
             // Some events are acknowledged within a millisecond.
             8 | 9 => self.step(1, value.into()),
+            // One event is sent. Its leader is broker 0 or 1, so that a partition's leader sometimes changes.
             10 | 11 => {
                 let partition = u32::from(value);
                 let leader = i32::from(kind % 2);
@@ -296,6 +312,7 @@ proptest! {
     }
 }
 
+/// A producer keeps state for each topic that it writes to, so spreading every topic over all producers would cost too much memory.
 #[test]
 fn only_a_limited_number_of_topics_get_extra_producers() {
     let mut assignment = Assignment::new(8);
@@ -335,6 +352,7 @@ fn a_pool_of_one_producer_does_not_grow_while_its_latency_is_low() {
     assert!(grows(|size| size * 10));
 }
 
+/// Every producer costs memory per topic, so the pool gives up its growth beyond `MAX_TOPICS_TO_GROW` topics.
 #[test]
 fn many_topics_shrink_the_pool_to_one_producer() {
     let mut model = Model::with_max_size(4);
@@ -356,6 +374,7 @@ fn growth_that_does_not_help_is_undone_and_retried_with_backoff() {
 #[test]
 fn the_pool_does_not_grow_under_a_quota_or_in_an_outage() {
     let mut model = Model::with_max_size(8);
+    // In the outage, the broker completes no requests. Afterwards it does, but enforces a quota, and then has a partial failure.
     model.run_load(1000, 60, |_| 0);
     for cluster in [ClusterState::Throttled, ClusterState::Degraded] {
         model.observed.cluster = cluster;
@@ -382,6 +401,7 @@ fn a_stalled_drain_is_abandoned() {
 #[test]
 fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
     let mut model = Model::with_max_size(8);
+    // Run until a resize begins, and then add more events than its drain can finish in a minute.
     while model.connecting.is_none() {
         model.run_load(1, 60, linear_capacity);
     }
@@ -427,6 +447,8 @@ fn the_pool_restarts_at_its_minimum_after_an_outage() {
     assert_eq!(model.sizes, [3]);
 }
 
+/// A broker's connection limit can cause a timeout, so the pool restarts with one producer, even below its minimum. It then tries to resize
+/// to the minimum, and retries 15 s after a failure.
 #[test]
 fn after_a_timeout_the_pool_returns_to_its_minimum_once_the_producers_can_connect() {
     let mut model = model_with_min_size(3);
@@ -446,6 +468,7 @@ fn a_renewal_waits_for_the_events_in_flight() {
     let mut model = Model::with_max_size(8);
     model.send(0, LEADER);
     model.observed.needs_renewal = true;
+    // Five steps would suffice to connect and switch, but none of them acknowledges the event.
     for _ in 0..5 {
         model.step(5, 0);
     }

@@ -2,7 +2,8 @@
 //!
 //! The pool's *size* is its number of producers. A resize first *drains* the old producers by waiting for their events in
 //! flight. It then resets the relay to its *slow start*, in which a partition sends one event and awaits its
-//! acknowledgement before it sends more. Each request carries the events of one partition.
+//! acknowledgement before it sends more. A reset also makes the relay repeat any unacknowledged events. Each request carries the events of
+//! one partition, and a producer has at most `MAX_IN_FLIGHT` (five) requests in flight, so more producers serve more partitions at once.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::sink::kafka::pool::{Action, Observation, Pool};
 const TICK: Duration = Duration::from_millis(10);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 const MAX_POOL_SIZE: usize = 8;
-/// The pool accepts events once the relay has taken a given number of reports. This model needs none.
+/// After a resize, a real pool accepts events only once the relay has read the sink's reports up to the one with the reset. This model resets
+/// its relay directly, so it passes 0 both as the number of reports that must be read and as the number that were.
 const NO_REPORTS: u64 = 0;
 
 /// The undelivered events of one partition. An event is represented by its commit time.
@@ -45,8 +47,9 @@ struct ModelRequest {
 struct ModelProducer {
     /// The partitions that the pool has assigned to this producer.
     partitions: Vec<usize>,
-    /// How often librdkafka's broker thread has woken. Each wakeup starts the search for a batch one partition further, even
-    /// if nothing can be sent. The search therefore skips partitions, and some wait for several rounds.
+    /// How often librdkafka's broker thread has woken. It determines the partition at which the search for the next request's events starts.
+    /// As in librdkafka, that start advances with every wakeup, even if no request can be sent. Partitions are therefore not served strictly
+    /// in turn, and some wait much longer than others.
     wakeups: usize,
     /// The one request that librdkafka builds ahead while the connection has no room for it.
     next_request: Option<ModelRequest>,
@@ -136,7 +139,7 @@ impl SlowBrokerModel {
             while !partition.in_relay.is_empty()
                 && (partition.has_ended_slow_start || partition.unacknowledged == 0)
             {
-                // The same broker, `LEADER`, leads every partition.
+                // Ask for the index of the partition's producer, which is `None` during a drain. The broker `LEADER` leads every partition.
                 let Some(producer) = self.pool.admit(lane_of(index), LEADER, NO_REPORTS) else {
                     return;
                 };
@@ -144,6 +147,7 @@ impl SlowBrokerModel {
                 if !producer.partitions.contains(&index) {
                     producer.partitions.push(index);
                 }
+                // The first event in a partition's empty queue wakes the broker thread.
                 if partition.in_client.is_empty() {
                     producer.wakeups += 1;
                 }
@@ -223,6 +227,7 @@ fn p99_latency_is_under_three_seconds_after_two_minutes_of_growth() {
     assert!(backlog < 200, "{backlog}");
 }
 
+/// The pool abandons a resize whose drain takes too long, and `step_pool` would panic on that action.
 #[test]
 fn a_drain_has_time_for_one_request_per_partition() {
     // With five requests in flight and 500 ms per write, one producer needs about 26 s for 256 partitions.
@@ -231,6 +236,8 @@ fn a_drain_has_time_for_one_request_per_partition() {
     assert_eq!(model.sizes, [2, 4, 8]);
 }
 
+/// The pool does not resize while the brokers seem to have stopped acknowledging. That takes 1 s without an acknowledgement on a fast
+/// cluster, and must take longer if the measured latency is higher.
 #[test]
 fn a_write_of_more_than_a_second_is_not_an_outage() {
     let mut model = SlowBrokerModel::new(48, |_| 1200);
