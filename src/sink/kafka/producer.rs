@@ -1,8 +1,11 @@
 //! Creates and polls one librdkafka producer, and implements its callbacks.
 //!
 //! The callbacks run in the thread of the sink's driver while it polls. They collect their results in [`Deliveries`],
-//! which all producers of a pool share. An event counts as acknowledged only if `pipelining` trusts its delivery report.
-//! After any failed delivery, the producers get no more events, and the driver replaces them.
+//! which all producers of a pool share. After any failed delivery, the producers get no more events, and the driver replaces them.
+//! It first *purges* them, which fails their remaining events so that the relay sends those again.
+//!
+//! librdkafka can report success for a batch merely because a later one was written, although the earlier batch may be lost. Such a report
+//! has no offset. An event therefore counts as acknowledged only if the `pipelining` module, which detects this, trusts its report.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -55,8 +58,8 @@ pub(super) struct Deliveries {
     failures: Mutex<Vec<FailedDelivery>>,
     /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
-    /// The code and text of each connection error. A resize of the pool creates new producers in advance, so errors are
-    /// buffered, and affect the sink only once their producers are in use.
+    /// The code and text of each connection error, until [`Self::report`] passes it on. When the pool is resized, the new producers connect
+    /// while the old ones still deliver. Buffering keeps their errors from marking the sink as disconnected before they are in use.
     errors: Mutex<Vec<(Code, String)>>,
     /// The rate limit for each of librdkafka's log facilities.
     log_limits: Mutex<HashMap<String, LogLimit>>,
@@ -128,7 +131,8 @@ impl Deliveries {
             ReportVerdict::Delivered => Ok(offset),
             ReportVerdict::DeliveredAtUnknownOffset => Ok(UNKNOWN_OFFSET),
             ReportVerdict::NoOffset => Err(Code::NoOffset),
-            // An earlier event of the partition has failed. Treat this one as purged, so that it is not blamed.
+            // An earlier event of the partition is not known to be delivered, so this one must be sent again behind it. The code for a purge
+            // achieves that without making this event look like the cause of the failure.
             ReportVerdict::BehindUndelivered => Err(Code::PurgeInflight),
         }
     }
@@ -159,8 +163,10 @@ impl Deliveries {
 }
 
 impl ProducerContext for Callbacks {
+    /// The `DeliveryId` with which the event was sent.
     type DeliveryOpaque = usize;
 
+    /// Records one delivery report in `deliveries`, as either an acknowledgement or a failure.
     fn delivery(&self, result: &DeliveryResult<'_>, opaque: usize) {
         let id = DeliveryId(opaque as u64);
         let (Ok(message) | Err((_, message))) = result;
@@ -181,8 +187,10 @@ impl ProducerContext for Callbacks {
                     id,
                     lane,
                     code,
+                    // The size and the presence of a key help to explain a rejection. For example, a compacted topic requires a key.
                     size: single_message_batch_bytes(message),
                     has_key: message.key().is_some(),
+                    // A success that `verify` has not trusted may still have been written.
                     may_be_written: result.is_ok() || may_be_written(message),
                 });
                 return;
@@ -190,7 +198,8 @@ impl ProducerContext for Callbacks {
         };
 
         topic.lock().on_acknowledged(partition as usize, offset);
-        // If the event was suspected of having got its batch rejected, this acknowledgement rules that out.
+        // After a broker has rejected a batch, its events are *suspects*, and are retried one at a time to find the one at fault. This
+        // acknowledgement clears this event. It also removes the lane's earlier suspects, which the relay has evidently set aside.
         failures::clear_suspects_up_to(&mut self.shared.suspects.lock(), id, lane);
 
         let outcome = match u64::try_from(offset) {
@@ -203,6 +212,7 @@ impl ProducerContext for Callbacks {
 }
 
 impl ClientContext for Callbacks {
+    /// Forwards librdkafka's log to `tracing` with a rate limit, and records a failed handshake as a connection error.
     fn log(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
         if matches!(level, RDKafkaLogLevel::Debug) || is_harmless_warning(facility, text) {
             // Debug output is not rate-limited, because a user who sets the `debug` property wants all of it.
@@ -231,6 +241,7 @@ impl ClientContext for Callbacks {
         }
     }
 
+    /// Extracts from librdkafka's JSON statistics how long each broker has throttled the producer, which reveals a quota.
     fn stats_raw(&self, statistics: &[u8]) {
         self.shared.throttle_times.lock().extend(throttle_times(statistics));
     }
@@ -243,8 +254,8 @@ impl ClientContext for Callbacks {
     }
 }
 
-/// Whether the broker may have stored a message whose delivery failed. The error code does not show this, because a message
-/// whose request timed out returns to the queue, and is purged from there.
+/// Whether the broker may have stored a message whose delivery failed. The error code does not show this. A message whose request timed
+/// out returns to librdkafka's queue, and if it is purged there, it gets the same code as one that was never sent.
 #[expect(unsafe_code, reason = "rdkafka does not expose the status")]
 fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
     // SAFETY: the pointer is valid while the message is borrowed, and the call only reads a field.
@@ -260,9 +271,11 @@ fn single_message_batch_bytes(message: &BorrowedMessage<'_>) -> usize {
     size::batch_of_one(length(message.key()), length(message.payload()), headers)
 }
 
-/// Whether a log line is one of the warnings that need no action: `enable.gapless.guarantee`, on which ordering depends, is
-/// experimental; a broker that has just started is still loading its state; or the client has closed its bootstrap
-/// connection.
+/// Whether a log line is one of these warnings, which need no action:
+///
+/// - `enable.gapless.guarantee` is experimental. The sink sets it deliberately, because ordering depends on it.
+/// - The request for a producer ID (`GETPID`) failed because a broker that has just started is still loading its state.
+/// - That request failed because the client has closed its bootstrap connection.
 fn is_harmless_warning(facility: &str, text: &str) -> bool {
     match facility {
         "CONFWARN" => text.contains("enable.gapless.guarantee"),

@@ -2,7 +2,11 @@
 //!
 //! The sink's driver always replaces them together, so they share one record of deliveries. To *purge* a producer is to
 //! fail all its unacknowledged events. An event is *held* if it waits outside librdkafka until its partition's previous
-//! batch is acknowledged. The methods that send and hold events are in `submission`.
+//! batch is acknowledged. That keeps the order when the broker may have forgotten the producer's sequence numbers. A *drain* waits briefly
+//! for the events in flight before a purge.
+//!
+//! The `submission` module adds the methods that send and hold events. Of those, `release_held` gives librdkafka the held events that may go
+//! now, and `purge_held` fails all held events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,18 +44,19 @@ pub(super) struct Producers {
     /// The first producer, which the monitor also uses to request the metadata of topics.
     pub(super) first: Arc<Producer>,
     others: Vec<Producer>,
+    /// The acknowledgements, failures and connection errors that the callbacks of all these producers have collected.
     pub(super) deliveries: Arc<Deliveries>,
     /// The producers' `batch.size`, in bytes.
     pub(super) batch_size: u32,
     /// The limits that librdkafka applies to a message and to a batch.
     pub(super) limits: ClientLimits,
-    /// Whether the cluster's ID was known when the producers' properties were chosen.
+    /// Whether the cluster's ID, which reveals whether it is Redpanda, was known when the producers' properties were chosen.
     was_cluster_known: bool,
 }
 
 impl Producers {
     /// Creates `count` producers, with a batch size that every known topic accepts. With `Pace::OneByOne`, each batch holds a
-    /// single event.
+    /// single event, so that a rejection identifies the event at fault.
     pub(super) fn new(shared: &Arc<Shared>, count: usize, pace: Pace) -> Result<Self, Failure> {
         Self::with_batch_size(
             shared,
@@ -87,15 +92,17 @@ impl Producers {
         })
     }
 
-    /// Creates `count` producers, and blocks until each has reached every leader that the sink writes to. Returns `None` if
-    /// one of them cannot.
+    /// Creates `count` producers for a resize of the pool, and blocks until each has reached every leader that the sink writes to. Returns
+    /// `None` if one of them cannot, so that the old producers stay in use.
     pub(super) fn connect(shared: &Arc<Shared>, count: usize, batch_size: u32) -> Option<Self> {
+        // `SlowStart` is the normal pace, with full batches. The pool is never resized while events are sent one by one.
         let producers = Self::with_batch_size(shared, count, Pace::SlowStart, batch_size).ok()?;
 
         // Only a request for one of its partitions makes the client connect to a leader, so pick one partition per leader.
         let mut partition_by_leader = BTreeMap::new();
         for topic in &shared.topics().list {
             let state = topic.lock();
+            // These are the leaders' broker IDs from the topic's latest metadata.
             for (partition, leader) in &state.tracker.leaders {
                 let has_leader = *leader >= 0;
                 if has_leader && u32::try_from(*partition).is_ok_and(|id| state.accepts_events(id))
@@ -129,7 +136,7 @@ impl Producers {
         has_connected.then_some(producers)
     }
 
-    /// Whether the producers were created before the cluster turned out to be Redpanda, which needs other properties.
+    /// Whether the producers were created before the cluster turned out to be Redpanda, which needs a longer request timeout.
     pub(super) fn has_outdated_properties(&self) -> bool {
         !self.was_cluster_known && self.shared.cluster.get().is_some_and(properties::is_redpanda)
     }
@@ -150,7 +157,8 @@ impl Producers {
     /// of each acknowledged event.
     pub(super) fn poll(&self) -> Vec<Lane> {
         self.iter().for_each(producer::poll);
-        // Update how long brokers are known to remember a producer ID, which decides whether events must be held.
+        // Whether events must be held depends on how soon brokers forget a producer. The sink knows that from their settings, and these
+        // producers' delivery reports may suggest that it is sooner. Give both sides the stricter value.
         self.synchronize_expiry(&self.shared);
         let acknowledged = self.deliveries.report(&self.shared);
         self.release_held();
@@ -160,7 +168,8 @@ impl Producers {
     /// Empties the producers before a replacement. It waits briefly for the events in flight, and purges the rest.
     pub(super) fn drain(&self) {
         self.purge_held();
-        // librdkafka treats a report without an offset as a success, and would keep writing events that must all be retried.
+        // A successful delivery report without an offset means that librdkafka has only inferred the delivery, so that event and all later
+        // ones of its partition will be sent again. librdkafka itself sees no failure, and would keep writing duplicates unless its queue is purged.
         if self.deliveries.has_report_without_offset() {
             for producer in self.iter() {
                 producer.purge(PurgeConfig::default().queue());
@@ -183,6 +192,7 @@ impl Producers {
     pub(super) fn close(&self, deadline: Instant) {
         self.release_held();
         let timeout = deadline.saturating_duration_since(Instant::now());
+        // A pause in the acknowledgements must not end this wait early, so the timeout without progress equals the total.
         self.flush(|_| !self.deliveries.has_failed(), timeout, timeout);
         self.purge();
     }
@@ -193,6 +203,7 @@ impl Producers {
         for producer in self.iter() {
             producer.purge(PurgeConfig::default().queue().inflight());
         }
+        // Wait for all producers. Only the total time is limited, so both timeouts are equal.
         self.flush(|_| true, PURGE_TIMEOUT, PURGE_TIMEOUT);
     }
 

@@ -30,8 +30,8 @@ const MAX_PENDING_REQUESTS: u32 = 6;
 const EVENT_HUBS_REQUEST_TIMEOUT_MS: u32 = 30_000;
 const EVENT_HUBS_SOCKET_TIMEOUT_MS: u32 = 60_000;
 
-/// A Redpanda leader steps down if an idempotent write fails, also by exceeding `request.timeout.ms` (`rm_stm.cc`). A short timeout
-/// would turn a disk stall into an election, so Redpanda gets librdkafka's default.
+/// A Redpanda leader steps down if an idempotent write fails, and exceeding `request.timeout.ms` counts as a failure (see Redpanda's
+/// `rm_stm.cc`). The relay's usual short timeout would turn a disk stall into an election, so Redpanda gets librdkafka's default.
 const REDPANDA_REQUEST_TIMEOUT_MS: u32 = 30_000;
 
 /// The highest `message.max.bytes` that librdkafka accepts.
@@ -42,8 +42,8 @@ const TEMPLATE_MARGIN_BYTES: usize = 1024 * 1024;
 
 /// Returns the properties that all clients of a sink share: the relay's defaults, overridden by the user's properties.
 ///
-/// With `disable_auto_creation`, a metadata request does not make the brokers create a missing topic. librdkafka sends
-/// that flag for every kind of client (`rdkafka_metadata.c`), and brokers honor it from version 0.11.
+/// With `disable_auto_creation`, a metadata request does not make the brokers create a missing topic. This uses `allow.auto.create.topics`,
+/// which librdkafka applies to every kind of client, not only to consumers (`rdkafka_metadata.c`). Brokers honor it from version 0.11.
 pub(super) fn client(
     config: &KafkaConfig,
     client_id: &str,
@@ -55,17 +55,20 @@ pub(super) fn client(
     let mut client = ClientConfig::new();
     client
         .set("client.id", client_id)
-        // The relay batches events itself, and does not delay a lone one.
+        // The relay collects events into batches before it hands them to the client, so waiting here would only add latency.
         .set("linger.ms", "0")
         .set("socket.keepalive.enable", "true")
         .set("socket.timeout.ms", socket_timeout.to_string())
         // Keep this short, because it delays the events after a broker has come back.
         .set("reconnect.backoff.max.ms", "2000")
+        // Do not send client telemetry to the brokers.
         .set("enable.metrics.push", "false")
+        // If none of the known brokers is reachable, start over from the bootstrap servers.
         .set("metadata.recovery.strategy", "rebootstrap");
 
-    // A bundled OpenSSL looks for root certificates in a directory of its own build, which does not exist, so let librdkafka
-    // probe the usual locations. If one of these variables is set, OpenSSL honors it, as the rest of the relay does.
+    // A bundled OpenSSL looks for root certificates in a directory that was fixed at build time and does not exist here, so let librdkafka
+    // probe the usual locations. Skip that if one of these variables names the certificates, because OpenSSL then uses those, as the
+    // relay's other TLS connections do.
     if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| env::var_os(name).is_none()) {
         client.set("ssl.ca.location", "probe");
     }
@@ -95,9 +98,9 @@ pub(super) fn producer(
     // The queue holds the window plus one message. An event that alone exceeded the queue could never be sent.
     let queue_kib = window_bytes.saturating_add(max_message_bytes).div_ceil(1024);
 
-    // A hanging replica delays an acknowledgement for `replica.lag.time.max.ms`, which is 30 s. With this request timeout, a
-    // live broker answers all pending requests with a retriable error before the socket times out. A socket timeout
-    // therefore means that the broker is unavailable.
+    // A socket timeout should mean that the broker is unavailable. But a hanging replica can make a live leader wait for 30 s
+    // (`replica.lag.time.max.ms`), which exceeds the default socket timeout. The request timeout makes the leader answer with a retriable
+    // error instead. It is so short that all pending requests, one after another, can time out before the socket does, with one to spare.
     let socket_timeout = number(client, "socket.timeout.ms").unwrap_or(DEFAULT_SOCKET_TIMEOUT_MS);
     let request_timeout = socket_timeout / (MAX_PENDING_REQUESTS + 1);
     let is_event_hubs = client.get("bootstrap.servers").is_some_and(is_event_hubs);
@@ -110,14 +113,16 @@ pub(super) fn producer(
         .set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string())
         .set("acks", "all")
         .set("enable.idempotence", "true")
+        // Stop the producer if a batch fails permanently, instead of letting later events overtake it.
         .set("enable.gapless.guarantee", "true")
+        // 0 lets the client retry forever, so that only the relay decides when to give up on an event.
         .set("message.timeout.ms", "0")
-        // Wait for a missing topic for the longest time that does not overflow. Only the relay may fail a delivery, because
-        // the client would fail the queued events and then continue with later ones.
+        // When a topic has been missing for this long, the client fails its queued events but continues with later ones, which would break
+        // their order. So use about the longest time that does not overflow in librdkafka, and leave it to the relay to give up.
         .set("topic.metadata.propagation.max.ms", "2000000")
         .set("message.max.bytes", capped(max_message_bytes, MESSAGE_BYTES_CEILING))
-        // 0 disables the limit. The relay's window already bounds the number of events, and the client's own count
-        // includes events that it has just reported.
+        // 0 disables the limit, which is unnecessary because the relay's window bounds the number of events. The client also still counts events
+        // whose delivery it has just reported, so it could refuse an event for which the window has room.
         .set("queue.buffering.max.messages", "0")
         .set("queue.buffering.max.kbytes", capped(queue_kib, max_int_property));
     producer
@@ -237,12 +242,14 @@ mod tests {
         let mut names: Vec<&str> = producer.config_map().into_keys().collect();
         names.retain(|name| client.get(name) != producer.get(name));
         assert!(names.contains(&"enable.idempotence"));
+        // This one is forbidden too, because it comes from the sink's `brokers` setting.
         names.push("bootstrap.servers");
 
         let parse_config_with = |name: &str| {
             let source = "source: {postgres: {url: postgres://localhost/shop, slot: orders}}";
             let kafka = format!("{{brokers: h:1, properties: {{{name}: 1}}}}");
             let file = format!("{source}\nsinks: {{events: {{kafka: {kafka}}}}}\n");
+            // The text refers to no files or environment variables, so it needs neither a path nor an environment.
             Config::parse(&file, None, &|_| None)
         };
         for name in names {
@@ -269,6 +276,7 @@ mod tests {
             ["socket.timeout.ms", "request.timeout.ms"]
                 .map(|name| producer.get(name).unwrap().parse::<u32>().unwrap())
         };
+        // The default socket timeout must be between 10 and 20 s, and a configured one must be used as it is.
         for (properties, min_socket_ms, max_socket_ms) in
             [(&[][..], 10_000, 20_000), (&[("socket.timeout.ms", "60000")][..], 60_000, 60_000)]
         {

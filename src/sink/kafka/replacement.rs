@@ -1,12 +1,12 @@
 //! Closes the producers when the sink's driver replaces them, and attributes their failures to events and topics.
 //!
-//! A failed delivery may have been written, and a later event of the same producer could fill the gap that it left. So the
-//! producers are purged and never used again. Only then does `Report::Reset` make the relay retry its unsettled events,
-//! in order.
+//! After a failed delivery, it may be unknown whether the broker has written the event. If it has not, a later event of the same producer
+//! could be written in its place, out of order. So the producers are purged and never used again. Only then does the driver send
+//! `Report::Reset`, which makes the relay retry its unsettled events, in order.
 //!
 //! A [`Diagnosis`] sorts the failures by cause. A *culprit* is an event that the broker rejected individually. *Suspects*
-//! are the events of a batch that was rejected as a whole. A *closed* topic rejects all writes, and gets no events for a
-//! while. Any other failure is *unexplained*.
+//! are the events of a batch that was rejected as a whole. They are retried one at a time, to find the culprit. A *closed* topic rejects all
+//! writes, and gets no events for a while, which its *gate* records. Any other failure is *unexplained*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ const UNKNOWN_BROKER: i32 = -1;
 /// The lower bound for the estimate of a size limit that cannot be read.
 const MIN_ESTIMATED_LIMIT_BYTES: u32 = 1024;
 
-/// The parts of the driver's state that closing the producers updates.
+/// Closes the producers for one replacement. It borrows the parts of the driver's state that this updates.
 pub(super) struct Replacer<'a> {
     /// The state that the sink's threads share, including its topics and metrics.
     pub(super) shared: &'a Shared,
@@ -63,8 +63,8 @@ pub(super) struct Replacer<'a> {
 }
 
 impl Replacer<'_> {
-    /// Drains and drops the producers, and acts on their failures. Returns the reports that the relay must receive before
-    /// `Report::Reset`, and how long to wait before creating new producers.
+    /// Waits briefly for the events in flight, purges the rest, drops the producers, and acts on their failures. Returns the reports that the
+    /// relay must receive before `Report::Reset`, and how long to wait before creating new producers.
     pub(super) fn close(
         &mut self,
         producers: Arc<Producers>,
@@ -76,12 +76,14 @@ impl Replacer<'_> {
         let batch_size = producers.batch_size;
         let mut diagnosis = Diagnosis::of(&failures);
 
-        // Azure Event Hubs answers `POLICY_VIOLATION` when its throttling delay exceeds the request's timeout.
+        // `POLICY_VIOLATION` normally closes its topic. But Azure Event Hubs also answers with it when its throttling delay exceeds the
+        // request's timeout. If throttling is the cause, keep the topic open, and only back off.
         let violates_policy =
             diagnosis.closed_topics.values().any(|code| *code == Code::PolicyViolation);
         let is_backpressure = violates_policy && self.detect_throttling(&producers);
         if is_backpressure {
             diagnosis.closed_topics.retain(|_, code| *code != Code::PolicyViolation);
+            // Remember the rejection, so that the sink can report that a quota limits it.
             self.shared.throttle_times.lock().on_rejected(Instant::now());
         }
 
@@ -109,6 +111,8 @@ impl Replacer<'_> {
         if is_backpressure && diagnosis.unexplained.is_none() {
             return (reports, THROTTLE_BACKOFF);
         }
+        // Back off only if something has gone wrong without a known cause. Nothing has gone wrong with the producers if the sink has chosen
+        // to replace them (`Planned`), for example to lower the batch size, or if the relay has taken its events back to park them (`Withdrawn`).
         let is_explained = !diagnosis.culprits.is_empty()
             || !diagnosis.suspects.is_empty()
             || !diagnosis.closed_topics.is_empty()
@@ -117,7 +121,8 @@ impl Replacer<'_> {
             return (reports, Duration::ZERO);
         }
 
-        // An error code can block the sink only if a failure caused the replacement.
+        // Passing an error code allows the whole sink to be reported as blocked with that error. Do so only if a failed delivery or producer has
+        // caused the replacement. For any other reason, such as a broker that stopped answering, only back off.
         let code = if why == Replacement::Failed {
             diagnosis.unexplained.or(fatal.map(|(code, _)| code))
         } else {
@@ -129,6 +134,7 @@ impl Replacer<'_> {
     /// Returns whether a policy violation is due to throttling. It may wait for the producers' next statistics, because
     /// only those have the throttle time of the response that failed.
     fn detect_throttling(&mut self, producers: &Producers) -> bool {
+        // On Event Hubs, which its host name identifies, assume throttling without waiting for evidence.
         if properties::is_event_hubs(&self.shared.error_context.brokers) {
             self.monitor.health().on_throttled(UNKNOWN_BROKER, Instant::now());
             return true;
@@ -165,8 +171,10 @@ impl Replacer<'_> {
             let size_settings = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
             state.size_limit.update_settings(size_settings);
+            // `lowest` is the smaller of the topic's `max.message.bytes` and `segment.bytes`, or `None` if the former could not be read.
             if size_settings.lowest().is_none() && *rejected_batch_bytes > 0 {
-                // The limit cannot be read, so halve the batch size until no batch is rejected.
+                // The limit is unknown, so estimate it at half of the rejected batch. The next producers use that as their batch size, and each
+                // further rejection halves it again.
                 let half = u32::try_from(rejected_batch_bytes / 2).unwrap_or(u32::MAX);
                 state.size_limit.set_estimate(half.max(MIN_ESTIMATED_LIMIT_BYTES).min(batch_size));
             }
@@ -175,12 +183,14 @@ impl Replacer<'_> {
         // Remember the size of each event that was too large on its own, and which setting it exceeded.
         for culprit in diagnosis.culprits.iter().filter(|culprit| is_size_error(culprit.code)) {
             if let Some(topic) = topics.by_index(culprit.topic()) {
+                // This code is Kafka's `RECORD_LIST_TOO_LARGE`, which means that the batch is larger than a log segment.
                 let exceeds_segment = culprit.code == Code::MessageBatchTooLarge;
                 let setting = if exceeds_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
                 topic.lock().size_limit.on_rejected(culprit.size, setting, Instant::now());
             }
         }
 
+        // Remember which timestamps these topics accept, so that the sink can reject other such events without sending them.
         let timestamp_culprits =
             diagnosis.culprits.iter().filter(|culprit| culprit.code == Code::InvalidTimestamp);
         let topic_indexes: BTreeSet<_> = timestamp_culprits.map(FailedDelivery::topic).collect();
@@ -201,6 +211,7 @@ impl Replacer<'_> {
             }
         }
 
+        // The events of a closed topic cannot be retried to find a culprit, so they do not remain suspects.
         let is_closed =
             |index| topics.by_index(index).is_some_and(|topic| topic.gate() == Gate::Closed);
         diagnosis.update_suspects(&mut self.shared.suspects.lock(), is_closed);
@@ -221,6 +232,8 @@ impl Replacer<'_> {
                     self.shared.max_event_size,
                 ),
                 _ => {
+                    // A single rejection makes the event a poison event. Several without an acknowledgement in between are reported as a problem of
+                    // the topic, which an operator must fix.
                     let consecutive_rejections = state.count_rejection();
                     if consecutive_rejections >= MAX_CONSECUTIVE_REJECTIONS {
                         error_context.topic_rejects_all(name, culprit)
@@ -242,6 +255,7 @@ impl Replacer<'_> {
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {
+            // Prefer a recent connection or authentication error, because it names the cause. Otherwise build a failure from the code.
             let failure = self.shared.client_failure();
             let failure = failure.unwrap_or_else(|| {
                 self.shared.error_context.client_failure(code, &code.to_string())

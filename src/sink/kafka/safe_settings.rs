@@ -18,13 +18,14 @@ pub(super) fn additions(
 ) -> TopicSettings {
     let mut added = TopicSettings::new();
 
+    // The needed limit includes a margin. The brokers' `message.max.bytes` is the default for a topic's `max.message.bytes`.
     let needed_bytes = required_size_limit(max_event_size);
     let default_bytes: Option<usize> = number(broker_settings, "message.max.bytes");
     if default_bytes.is_none_or(|bytes| bytes < needed_bytes) {
         added.insert(MAX_MESSAGE_BYTES.to_owned(), needed_bytes.to_string());
     }
 
-    // An unknown default could be higher than 2, and must not be lowered.
+    // Set `min.insync.replicas` to 2 only if the default is known to be 1. A default that cannot be read might be higher than 2.
     let default_in_sync: Option<i32> = number(broker_settings, MIN_IN_SYNC_REPLICAS);
     let replicas = create_topics
         .replication_factor

@@ -42,8 +42,8 @@ pub(super) struct Shared {
     pub(super) error_context: ErrorContext,
     /// The identity of the cluster, from the first broker that answered. It is set before any topic accepts events.
     pub(super) cluster: OnceLock<ClusterIdentity>,
-    /// How long the brokers remember an idempotent producer's ID. This decides whether a partition may have several batches in
-    /// flight.
+    /// How long the brokers remember an idempotent producer's ID. A broker that has forgotten it no longer enforces the order of batches, so
+    /// this decides whether a partition may have several batches in flight (*pipelining*).
     pub(super) producer_expiry: Mutex<ProducerExpiry>,
     /// Renews the clients' credentials, if they rotate.
     pub(super) login: Option<LoginRenewal>,
@@ -56,6 +56,7 @@ pub(super) struct Shared {
     /// Carries the sink's reports and its connection state to the relay.
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,
+    /// The runtime on which the blocking methods of admin clients await their requests.
     pub(super) runtime: Handle,
     /// Every topic that the sink has used. The table is copied on write, so readers hold the lock only to clone the `Arc`.
     pub(super) topics: Mutex<Arc<Topics>>,
@@ -65,7 +66,8 @@ pub(super) struct Shared {
     pub(super) throttle_times: Mutex<ThrottleTimes>,
     /// Whether a broker has recently throttled the sink.
     pub(super) is_throttled: AtomicBool,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event, which a restart would redeliver.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. The sink's monitor subtracts it from each topic's idle time,
+    /// so that it keeps monitoring a topic for as long as a restart could redeliver that topic's events.
     pub(super) unconfirmed_age: Mutex<Duration>,
     /// The most relevant recent connection or authentication error, with the time at which it was reported.
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
@@ -93,7 +95,7 @@ impl Shared {
         Ok(admin)
     }
 
-    /// Returns a snapshot of the topic table. The state of each topic in it is live.
+    /// Returns a snapshot of the topic table. It lacks topics that are added later, but shares each topic's mutable state with the table.
     pub(super) fn topics(&self) -> Arc<Topics> {
         Arc::clone(&self.topics.lock())
     }
@@ -103,7 +105,8 @@ impl Shared {
         Arc::make_mut(&mut self.topics.lock()).add(name)
     }
 
-    /// Adopts the `learned` producer expiry if it is the first or stricter than the known one, and returns the result.
+    /// Merges a newly `learned` value into `producer_expiry`, and returns the result. The value under which brokers forget a producer sooner
+    /// wins, and any value replaces an unknown one.
     pub(super) fn learn_producer_expiry(&self, learned: ProducerExpiry) -> ProducerExpiry {
         let mut known = self.producer_expiry.lock();
         let merged = known.merge(learned);
@@ -151,13 +154,15 @@ impl Shared {
             *self.client_failure.lock() = Some((Instant::now(), failure));
         }
 
-        // The client also drops its connection if a broker throttles it for longer than its timeout, which is no outage.
+        // Mark the sink as disconnected, unless it is being throttled. A broker that delays its response beyond the socket timeout makes librdkafka
+        // drop the connection and report all brokers as down, although the cluster is up.
         if are_all_brokers_down && !self.is_throttled.load(Ordering::Relaxed) {
             self.mailbox.set_connected(false);
         }
     }
 
-    /// Returns the failure to renew the credentials, or else a recent connection error since the last reconnection.
+    /// Returns the best explanation of why the clients cannot connect: the failure to renew the credentials if there is one, and otherwise the
+    /// recorded connection error, unless that is older than `CLIENT_FAILURE_MAX_AGE`.
     pub(super) fn client_failure(&self) -> Option<Failure> {
         if let Some(failure) = self.login.as_ref().and_then(LoginRenewal::failure) {
             return Some(failure);
