@@ -1,9 +1,10 @@
 //! Keeps messages away from the RabbitMQ exchanges or destinations that currently fail. The sink consults this module for
 //! every message, and supplies the time.
 //!
-//! A publish to a missing exchange closes the shared channel, and fails all other messages on it. One to a quorum queue
-//! without a majority can stall that channel. Each name therefore has a *gate*, which works like a circuit breaker. A *probe*
-//! tests a gate by publishing one message on a separate channel, and only one probe runs at a time.
+//! Messages normally share one AMQP channel. A publish to a missing exchange closes that channel, and fails all other
+//! messages on it. A publish to a quorum queue without a majority can stall the channel. Each exchange or destination
+//! therefore has a *gate*, which is kept under its name and works like a circuit breaker. A *probe* tests a gate by
+//! publishing one message on a separate channel, and only one probe runs at a time.
 //!
 //! | Gate | Entered by | What happens to its messages |
 //! |---|---|---|
@@ -20,8 +21,10 @@ use tokio::time::Instant;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 
-/// The backoff between the probes of a closed gate. The relay's own backoff for a returned event is twice as long, so its
-/// retry finds a probe due, and is not wasted on the cached failure.
+/// The backoff between the probes of a closed gate.
+///
+/// The relay retries an event that it got back after a backoff of its own, which is twice as long as this one. The next
+/// probe is thus due when the retry arrives. Otherwise the gate would hand the event back again without asking the broker.
 const PROBE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 
@@ -40,12 +43,13 @@ pub(super) struct Gates {
 enum RestrictedGate {
     /// The last probe has failed.
     Closed {
+        /// Why the probe failed. Until the next probe, messages go back to the relay with this failure.
         failure: Failure,
         /// How many more probes have failed after the one that closed the gate.
         failed_retries: u32,
         next_probe_at: Instant,
     },
-    /// This is one of several names that may have caused a failure on the shared channel.
+    /// The shared channel has failed, and this exchange or destination is among those that may have caused that.
     Suspected,
 }
 
@@ -54,7 +58,8 @@ enum RestrictedGate {
 pub(super) enum PublishDecision {
     /// Publish the message on the shared channel.
     Publish,
-    /// Publish the message as a probe. The value is the number of earlier probes that have failed.
+    /// Publish the message as a probe. The value counts the earlier probes that have failed, and lengthens this probe's
+    /// timeout, so that a slow queue eventually passes.
     Probe(u32),
     /// Keep the message until the running probe has ended.
     WaitForProbe,
@@ -75,6 +80,7 @@ impl Gates {
             Some(RestrictedGate::Closed { failed_retries, next_probe_at, .. })
                 if may_probe && now >= *next_probe_at =>
             {
+                // The 1 counts the failed probe that closed the gate.
                 PublishDecision::Probe(failed_retries + 1)
             }
             Some(RestrictedGate::Closed { failure, .. }) => {
@@ -104,6 +110,7 @@ impl Gates {
         self.restricted.entry(Arc::clone(name)).or_insert(RestrictedGate::Suspected);
     }
 
+    /// Opens all gates if the map is full, to bound its memory. A name that still fails gets its gate restricted again.
     fn clear_if_full(&mut self) {
         if self.restricted.len() >= MAX_TRACKED_NAMES {
             self.restricted.clear();

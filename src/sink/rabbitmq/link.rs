@@ -34,7 +34,7 @@ const RESERVED_CHANNELS: u32 = 8;
 /// The AMQP reply code for a normal close.
 const REPLY_SUCCESS: u16 = 200;
 
-/// A connection, and the channel on it that events are published on.
+/// A connection, and the channel on it that all destinations share for publishing events.
 pub(super) struct Link {
     pub(super) broker: Arc<BrokerConnection>,
     /// The channel is in an `Arc` because cloning lapin's `Channel` would update fifteen reference counts for every message.
@@ -50,7 +50,8 @@ pub(super) struct BrokerConnection {
     pub(super) error_context: AmqpErrorContext,
     /// The size limits for messages on this connection.
     pub(super) limits: MessageLimits,
-    /// Parses the incoming bytes for the server's properties, and for the messages that it returns as unroutable.
+    /// Parses a copy of the incoming bytes for two things that lapin does not report reliably: the server's properties, and
+    /// which messages the server has returned as unroutable. It stores those messages by channel until they are taken.
     pub(super) tap: Arc<Tap>,
     /// How many channel numbers have been used, including those of closed channels.
     pub(super) channels_opened: AtomicU32,
@@ -100,7 +101,8 @@ impl Link {
     }
 }
 
-/// The name of an exchange or queue, and its failure. The name is `None` if the connection has failed.
+/// A failure, preceded by the name of the exchange or queue that it concerns. The name is `None` if the failure concerns
+/// the whole connection.
 pub(super) type FailureAtDestination = (Option<String>, Failure);
 
 impl BrokerConnection {
@@ -162,6 +164,7 @@ impl BrokerConnection {
                 with_response_timeout(channel.exchange_declare(name, kind, options, arguments))
                     .await;
             if let Err(error) = declared {
+                // A routing key would add a queue binding to the suggested fix. This check involves no message, so it has none.
                 let routing_key = None;
                 let failure = self.error_context.exchange_failure(exchange, routing_key, &error);
                 return Err((Some(exchange.clone()), failure));
@@ -214,9 +217,11 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
         let mut client = client.unwrap();
+        // The server keeps its end open and sends nothing, so only the guard can end the read.
         let _silent_server = server.unwrap();
         let guard = SocketGuard(SockRef::from(&client).try_clone().unwrap());
         let waiting = tokio::spawn(async move { client.read(&mut [0; 16]).await });
+        // Let the read start. Once the socket is shut down, it returns 0 bytes.
         tokio::task::yield_now().await;
         drop(guard);
         assert_eq!(waiting.await.unwrap().unwrap(), 0);

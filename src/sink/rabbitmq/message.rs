@@ -57,6 +57,7 @@ const MIB: usize = 1024 * 1024;
 /// An event, ready to be published.
 #[derive(Debug)]
 pub(super) struct AmqpMessage {
+    /// The relay's number for this delivery, under which the sink reports the outcome. It is not sent to the broker.
     pub(super) id: DeliveryId,
     pub(super) envelope: Envelope,
     pub(super) properties: BasicProperties,
@@ -174,6 +175,7 @@ impl AmqpMessage {
             .with_app_id(app_id)
             .with_delivery_mode(PERSISTENT);
         if let Some(micros) = event.timestamp_micros {
+            // AMQP timestamps are unsigned, so a time before 1970 becomes 0.
             let seconds = u64::try_from(micros.div_euclid(1_000_000)).unwrap_or(0);
             properties = properties.with_timestamp(seconds);
         }
@@ -187,6 +189,7 @@ impl AmqpMessage {
             properties = properties.with_headers(headers);
         }
 
+        // `value` is the payload, which is `None` for NULL.
         let body = event.value.clone().unwrap_or_default();
         limits.check(frame_size + headers_size, body.len())?;
         let envelope = Envelope {
@@ -227,6 +230,7 @@ fn header_table(event: &RoutedEvent) -> Result<(FieldTable, usize), InvalidAmqpM
 
     // The content type is sent as a property instead.
     for (name, value) in event.headers.iter().filter(|(name, _)| *name != CONTENT_TYPE) {
+        // A null header is encoded as its type tag alone.
         let value_size = value.map_or(0, |value| LONG_PREFIX_BYTES + value.len());
         insert(name, header_value(value), value_size)?;
     }
@@ -260,6 +264,7 @@ mod tests {
     #[test]
     fn the_body_limit_is_the_configured_one_or_else_the_default_of_the_server_version() {
         let limit_mib = |greeting: Option<&Greeting>, configured| {
+            // The frame size is RabbitMQ's default, and does not affect the limit on the body.
             MessageLimits::new(131_072, greeting, configured).max_body_bytes / MIB
         };
         assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "3.10.8")), None), 128);

@@ -1,7 +1,8 @@
-//! Throttles publishing to destinations that nack.
+//! Throttles publishing to RabbitMQ destinations that answer with a nack, which is a negative publisher confirm.
 //!
-//! One full queue nacks a message that the other bound queues have stored, so each retry gives those a duplicate. After a
-//! nack, the destination's events are therefore returned without being published, except for one per backoff interval.
+//! If an exchange routes a message to several queues and one of them is full, the broker nacks the message although the
+//! other queues have stored it. Each retry then adds a duplicate to those queues. After a nack, the sink therefore
+//! publishes only one of the destination's events per backoff interval, and hands the others back to the relay to retry.
 //!
 //! The RabbitMQ sink consults this module for each message on the channel that its destinations share. It does no I/O
 //! and reads no clock. An [`Envelope`] is a message's exchange, routing key and ID.
@@ -16,7 +17,8 @@ use super::gates::MAX_TRACKED_NAMES;
 use super::message::Envelope;
 use crate::primitives::backoff::BackoffPolicy;
 
-/// The backoff between attempts. It is no longer than the relay's own for one event, so that recovery is not delayed.
+/// The backoff between two messages to a throttled destination. It does not exceed the backoff with which the relay
+/// retries an event, so the throttle adds no delay once the destination has recovered.
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
 
@@ -35,7 +37,8 @@ struct Throttle {
 }
 
 impl NackThrottle {
-    /// Whether the message may be published now. If so, it counts as its destination's attempt.
+    /// Returns whether the message may be published now. If its destination is throttled, returning `true` starts the next
+    /// backoff interval.
     pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
         if self.throttled.is_empty() {
             return true;

@@ -14,13 +14,14 @@ use super::message::AmqpMessage;
 use crate::primitives::failure::Failure;
 use crate::sink::Outcome;
 
-/// How often the timeout of a probe doubles while its destination keeps failing.
+/// The timeout of a probe doubles with each failed probe of its destination, but at most this many times.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 3;
 
 /// The result of a probe.
 #[derive(Debug)]
 pub(super) enum PublishProbeResult {
-    /// The exchange accepts messages. This message has the given outcome, which can still be a failure.
+    /// The exchange accepts messages in general. The value is the outcome of this one, which can still be a failure, such as
+    /// a nack.
     ExchangeAccepts(Outcome),
     /// The exchange exists, but no publisher confirm arrived in time.
     TimedOut(Failure),
@@ -43,6 +44,8 @@ pub(super) async fn probe(
     let error_context = &broker.error_context;
     let exchange = &envelope.exchange;
 
+    // The context also holds the sink's `create` settings, which are `None` if it may create nothing. A dry run would only
+    // list the missing exchanges and queues, but the message needs them to exist.
     let is_dry_run = false;
     if let Some(create_settings) = &error_context.create
         && let Err(failure) =
@@ -54,6 +57,8 @@ pub(super) async fn probe(
     let published = async {
         let channel = broker.open_confirm_channel().await?;
         let is_ack = publish(&channel, message).await?;
+        // RabbitMQ sends an unroutable message back (`basic.return`) and then still acks it. The message thus counts as
+        // delivered only if it was acked and not returned.
         let returned = broker.take_returns(&channel).next().map(|(_, failure)| failure);
         Ok(error::confirm_outcome(&envelope, returned, is_ack))
     };
@@ -62,7 +67,8 @@ pub(super) async fn probe(
     let confirm_timeout = RESPONSE_TIMEOUT * (1 << failed_probes.min(MAX_TIMEOUT_DOUBLINGS));
     match timeout(confirm_timeout, published).await {
         Ok(Ok(outcome)) => PublishProbeResult::ExchangeAccepts(outcome),
-        // The error blames a message, and this was the only one on the channel.
+        // The broker has closed the channel because of a message's size or properties. No other message used the channel, so
+        // this one is at fault, and the exchange is not.
         Ok(Err(error)) if error::is_about_message(&error) => PublishProbeResult::ExchangeAccepts(
             Outcome::Rejected(error_context.rejected_message_failure(&envelope, size, &error)),
         ),
@@ -71,7 +77,7 @@ pub(super) async fn probe(
             Some(&envelope.routing_key),
             &error,
         )),
-        // The broker would have reported a missing or forbidden exchange by now.
+        // The timeout has expired. The exchange works, because the broker would have reported a missing or forbidden one by now.
         Err(_) => PublishProbeResult::TimedOut(error_context.confirm_timeout_failure(&envelope)),
     }
 }

@@ -15,9 +15,10 @@ use crate::primitives::failure::Failure;
 /// An input from the relay.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
-    /// Hand all deliveries back to the relay, so that it can park them, and accept none until the broker answers.
+    /// Give up all events that have no outcome yet, so that the relay can park them. The sink accepts no new ones until the
+    /// broker has answered the messages that were already published, or their channel has been replaced.
     Withdraw,
-    /// End the backoff of every destination.
+    /// Try each failing destination with its next message, without waiting for its backoff to end.
     RetryNow,
     /// Shut down by this deadline. Until then, wait for the confirms of the messages in flight.
     Stop(Instant),
@@ -42,9 +43,11 @@ pub(super) enum BrokerEvent {
     Tick(String),
     /// The broker has closed the shared channel.
     ChannelClosed {
-        /// Whether the reply code blames one of the unconfirmed messages. Otherwise it blames one of their exchanges.
+        /// Whether the reply code says that an unconfirmed message has an invalid size or property. Otherwise the exchange of
+        /// such a message is at fault. The broker does not say which message it means.
         is_about_message: bool,
     },
+    /// The new shared channel that [`Action::OpenChannel`] requested is ready.
     ChannelOpened,
     ConnectionLost(Failure),
     /// Reconnecting takes so long that the relay must be told about the lost connection.
@@ -59,9 +62,10 @@ pub(super) enum BrokerEvent {
 pub(super) enum Action {
     /// Publish the message on the shared channel, in the order of the actions. The number is the tag for its confirm.
     Publish(u64, AmqpMessage),
-    /// Publish the message on a separate channel. The number counts the destination's failed probes.
+    /// Publish the message as a probe. The number counts the destination's earlier failed probes, and lengthens the timeout
+    /// for the confirm, so that a slow queue eventually passes.
     Probe(AmqpMessage, u32),
-    /// Replace the shared channel after this delay, and cancel the probe.
+    /// Cancel the running probe, if there is one, and replace the shared channel after this delay.
     OpenChannel(Duration),
     /// Drop the connection, for this reason.
     Disconnect(Failure),

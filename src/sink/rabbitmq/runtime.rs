@@ -1,7 +1,8 @@
 //! Adapts tokio to the runtime traits of lapin, the AMQP client.
 //!
-//! The sink opens each socket itself, so that it can set up TLS and let [`tap`] inspect the incoming frames. This runtime
-//! therefore provides only tasks and timers, and fails if lapin tries to open a socket.
+//! The RabbitMQ sink opens each socket itself, so that it can set up TLS and pass a copy of the incoming bytes to [`tap`].
+//! That module extracts what lapin does not expose, such as the server's version. This runtime therefore provides only
+//! tasks and timers, and fails if lapin tries to open a socket.
 
 use std::future::{Future, ready};
 use std::io::{self, Read, Write};
@@ -30,6 +31,7 @@ pub(super) type BrokerRuntime = Runtime<RuntimeParts<Tokio, TimerOnlyReactor>>;
 
 /// Wraps the current tokio runtime for lapin.
 pub(super) fn current() -> BrokerRuntime {
+    // The first part is the executor, which spawns tasks. The second is the reactor, which uses tokio for its timers.
     Runtime::new(RuntimeParts::new(Tokio::current(), TimerOnlyReactor(Tokio::current())))
 }
 

@@ -7,14 +7,26 @@
 //!                              └─ Connected ── Connecting ◀── ConnectionLost, in any phase
 //! ```
 //!
-//! Messages normally use one shared channel. If a destination may fail, a *probe* first publishes one of its messages on
-//! a separate channel. Only one probe runs at a time. The relay *withdraws* its deliveries in order to park or skip them.
+//! A *delivery* is one event that the relay has given to the sink, and an `Envelope` is its message's destination and ID.
+//! The relay asks `admit` before it adds a message to a batch, and then hands the batch to `accept`. It can *withdraw* its
+//! deliveries, which takes them all back, in order to park or skip them.
 //!
-//! A closed channel ends its unconfirmed messages without an outcome. Each return to `Open` therefore reports a *reset*,
-//! which tells the relay to enqueue them again. No message is accepted until the relay has taken that report from the
-//! mailbox, because later events would overtake the earlier ones. Reports are numbered from 1 for this purpose.
-//! A reset's `Pace::SlowStart` limits each lane to one event in flight until its first acknowledgement. An `Envelope` is a
-//! message's destination and ID.
+//! Messages normally use one shared channel. If a destination may fail, a *probe* first publishes one of its messages on
+//! a separate channel. Only one probe runs at a time. When the broker closes the shared channel because of a message, it
+//! does not say which. All unconfirmed messages then become *suspects*, and each is retried as a probe.
+//!
+//! The sink answers the relay with reports in a mailbox:
+//!
+//! | Report | Meaning |
+//! |---|---|
+//! | `Outcome` | One delivery has ended. With `Outcome::Returned`, the relay retries it after a backoff |
+//! | `Reset` | The relay must enqueue all unfinished deliveries again. `Pace::SlowStart` is the normal pace for doing so |
+//! | `Room` | The relay may continue after `admit` has refused a message |
+//! | `Blocked`, `Unblocked` | With `destination: None`, the whole sink has stopped or resumed delivering |
+//!
+//! A closed channel ends its unconfirmed messages without an outcome, so each return to `Open` reports a reset. No message
+//! is accepted until the relay has taken that report from the mailbox, because later events would overtake the earlier
+//! ones. Reports are numbered from 1, so the count of reports taken shows whether the relay has seen the reset.
 //!
 //! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and carries out the actions.
 
@@ -36,8 +48,8 @@ use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::sink::{DeliveryId, Outcome, Pace, Report};
 
-/// The most messages in flight. Quorum queues are fastest with about this many, and lapin scans all unconfirmed messages for
-/// each cumulative ack.
+/// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher limit would also slow
+/// down lapin, the AMQP client, which scans all unconfirmed messages for each cumulative ack.
 pub(super) const MAX_MESSAGES_IN_FLIGHT: usize = 1000;
 
 /// The part of the shutdown grace period that is reserved for closing the connection.
@@ -48,15 +60,16 @@ pub(super) struct PublishSettings {
     pub(super) max_in_flight: usize,
     /// How long the oldest message may wait for its confirm before the connection counts as lost.
     pub(super) confirm_timeout: Duration,
-    /// A key may have several messages in flight, so none may overtake a message that waits for a probe.
+    /// Whether an ordering key may have several messages in flight. If so, all messages queue behind one that waits for a
+    /// probe, because they may have the same key.
     pub(super) is_pipelined: bool,
 }
 
 #[derive(Debug)]
 enum Phase {
     Open,
-    /// The relay has withdrawn its deliveries, and their confirms are awaited but not reported. Disconnecting instead would
-    /// be unsafe, because the broker could still store those messages, behind their successors.
+    /// The relay has withdrawn its deliveries. The sink awaits their confirms, but does not report them. Disconnecting
+    /// instead could break the order, because the broker could still store those messages after later ones of the same key.
     Withdrawn,
     OpeningChannel,
     /// There is no connection. The failure says why it was lost, or why the last attempt failed.
@@ -77,10 +90,10 @@ pub(super) struct PublishState {
     /// The limits on a message's size on the current connection.
     limits: MessageLimits,
     phase: Phase,
-    /// How many reports the relay must have taken before it may send, so that it has seen the last reset. It is `None` from
-    /// the end of `Open` until the reports of the next `Open` are in the mailbox.
+    /// How many reports the relay must have taken before it may send, so that it has seen the last reset. `None` means that
+    /// it may not send at all: the phase is not `Open`, or `flush` has not yet put the reset in the mailbox.
     required_reports: Option<u64>,
-    /// Whether nothing was admitted since the last withdrawal, so that another one has nothing to do.
+    /// Whether the relay has withdrawn its deliveries and offered none since. A repeated `Withdraw` is then ignored.
     is_withdrawn: bool,
     /// Whether a message was refused because too many were in flight, so that the relay waits for `Report::Room`.
     awaits_room: bool,
@@ -90,12 +103,15 @@ pub(super) struct PublishState {
     awaiting_probe: VecDeque<AmqpMessage>,
     /// The message of the running probe, if there is one.
     probe: Option<(DeliveryId, Envelope)>,
-    /// The published messages by tag, so the oldest is first. The failure is set if the broker has returned the message.
+    /// The published messages by tag, so the oldest is first. The failure is set if the broker has returned the message as
+    /// unroutable, which it does before it sends the confirm.
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
+    /// The tag of the last published message. Tags count up, and match each confirm to its message.
     last_tag: u64,
     /// Knows which destinations fail or need a probe.
     destinations: Destinations,
-    /// When the broker last confirmed the oldest message, or resumed. `None` while it blocks the connection.
+    /// When the confirm timeout last restarted, because the broker confirmed the oldest message or unblocked the connection.
+    /// It is `None` while the broker blocks the connection, and after a failed attempt to connect.
     progress_at: Option<Instant>,
     /// The number of closed channels and connection attempts since the last acknowledgement. It determines the backoff.
     retries: u32,
@@ -115,6 +131,7 @@ impl PublishState {
             settings,
             limits,
             phase: Phase::Open,
+            // There has been no reset yet, so the relay may send at once.
             required_reports: Some(0),
             is_withdrawn: false,
             awaits_room: false,
@@ -141,8 +158,9 @@ impl PublishState {
         self.stop_deadline
     }
 
-    /// Decides whether the relay may add a message to its batch, and if so returns the size limits for that message. After
-    /// `None`, `Report::Room` or a reset follows. `reports_taken` counts the reports that the relay has taken from the mailbox.
+    /// Decides whether the relay may add a message to its batch, and if so returns the size limits for that message. If it
+    /// returns `None`, a later `Report::Room` or reset tells the relay to try again. `reports_taken` counts the reports that
+    /// the relay has taken from the mailbox.
     pub(super) fn admit(&mut self, batch_len: usize, reports_taken: u64) -> Option<MessageLimits> {
         let required_reports = self.required_reports?;
         if reports_taken < required_reports {
@@ -186,7 +204,8 @@ impl PublishState {
     pub(super) fn on_event(&mut self, event: BrokerEvent, now: Instant) {
         match event {
             BrokerEvent::Returned(envelope, failure) => {
-                // A return has no tag. If several messages match it, all are retried.
+                // AMQP's `basic.return` has no tag, so the message is found by its envelope. If several messages match, all are marked
+                // as returned, and the relay retries them all.
                 for (sent, returned) in self.unconfirmed.values_mut() {
                     if sent.envelope == envelope {
                         *returned = Some(failure.clone());
@@ -210,6 +229,7 @@ impl PublishState {
             BrokerEvent::Tick(server) => self.on_tick(&server, now),
             BrokerEvent::ChannelClosed { is_about_message } => {
                 let unconfirmed = self.close_channel(Phase::OpeningChannel);
+                // Either these messages or their exchanges must now pass a probe, depending on which the broker blames.
                 self.destinations.on_channel_closed(is_about_message, &unconfirmed, now);
                 let delay = if self.retries > 0 {
                     backoff(self.retries, FailureClass::Transient)
@@ -274,7 +294,7 @@ impl PublishState {
         waiting + self.unconfirmed.len() + probing
     }
 
-    /// Routes the messages that were waiting for a probe, and then the newly accepted ones.
+    /// Calls `publish_or_defer` for the messages that were waiting for a probe, and then for the newly accepted ones.
     fn dispatch(&mut self, now: Instant) {
         while let Some(message) = self.awaiting_probe.pop_front() {
             if let Some(message) = self.route(message, now) {
@@ -301,19 +321,21 @@ impl PublishState {
         let id = message.id;
         let envelope = &message.envelope;
         let may_probe = self.probe.is_none();
-        // A suspect is a message that may have closed a channel. It is probed alone, and nothing may overtake it.
+        // The running probe may carry a suspect with the same ordering key as this message. This message must then wait, or it
+        // could overtake the suspect on the shared channel.
         if self.settings.is_pipelined && !may_probe && self.destinations.has_suspects() {
             return Some(message);
         }
 
         match self.destinations.decide(id, envelope, may_probe, now) {
+            // `destinations.admit` applies a rate limit to a destination whose last confirm was a nack.
             PublishDecision::Publish if self.destinations.admit(envelope, now) => {
                 let sent = Unconfirmed { id, envelope: envelope.clone(), published_at: now };
                 self.last_tag += 1;
                 self.unconfirmed.insert(self.last_tag, (sent, None));
                 self.actions.push(Action::Publish(self.last_tag, message));
             }
-            // The destination is throttled after a nack.
+            // The rate limit is exceeded, so the message is reported as nacked without being published.
             PublishDecision::Publish => {
                 self.report(id, Outcome::Returned(error::nack_failure(envelope)));
             }
@@ -336,7 +358,9 @@ impl PublishState {
         }
 
         let Some((sent, returned)) = self.unconfirmed.remove(&tag) else { return };
+        // A returned message has failed even if it is acked.
         let outcome = error::confirm_outcome(&sent.envelope, returned, is_ack);
+        // This updates the destination's rate limit. It also rewords the failure if a queue that the sink creates is missing.
         let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
         self.report(sent.id, outcome);
     }
@@ -356,7 +380,7 @@ impl PublishState {
         }
     }
 
-    /// Expires old suspicions about messages, and drops the connection if the oldest confirm is overdue.
+    /// Forgets the suspects that the relay has stopped retrying, and drops the connection if the oldest confirm is overdue.
     fn on_tick(&mut self, server: &str, now: Instant) {
         self.destinations.expire_suspects(now);
 
@@ -370,6 +394,7 @@ impl PublishState {
                 self.destinations.on_confirm_timeout(&sent.envelope);
             }
             let message = format!("RabbitMQ at `{server}` is not sending publisher confirms");
+            // `unacknowledged` records in the failure that the broker may or may not have stored the messages.
             self.on_event(
                 BrokerEvent::ConnectionLost(Failure::transient(message).unacknowledged()),
                 now,
@@ -398,12 +423,14 @@ impl PublishState {
         self.close_channel(Phase::Connecting(failure));
     }
 
+    /// Enters `Phase::Open`, and tells the relay to enqueue its unfinished deliveries again.
     fn open(&mut self) {
         self.phase = Phase::Open;
         self.reports.extend([Report::Reset(Pace::SlowStart), Report::Room]);
     }
 }
 
+/// Returns the delay before the next attempt to open a channel or connection. `retries` is 1 for the shortest delay.
 fn backoff(retries: u32, class: FailureClass) -> Duration {
     // A failure that is not transient needs an operator, so it is retried less often.
     let longest = Duration::from_secs(if class == FailureClass::Transient { 5 } else { 30 });
