@@ -1,10 +1,13 @@
 //! Implements the common part of the HTTP and NATS sinks, which send one request per event. Such a sink only implements
 //! [`Connector`] and [`Connection`].
 //!
-//! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The relay decides which
-//! destination gets the next request slot.
+//! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The sink also limits its
+//! total of concurrent requests, and the relay decides how the destinations share them.
 //!
-//! Each request carries a *deduplication ID*, by which the receiver can recognize a redelivered event.
+//! - `deduplication` computes each request's *deduplication ID*, by which the receiver can recognize a redelivered event.
+//! - `driver` is the background task that connects, sends the requests and reports their outcomes.
+//! - `inbox` queues the events between the relay and that task.
+//! - `throttling` keeps an event from being sent again before its `Retry-After` has passed.
 
 mod deduplication;
 mod driver;
@@ -30,7 +33,8 @@ use crate::routing::RoutedEvent;
 pub(super) struct SinkContext<'a> {
     /// The relay's name.
     pub relay: &'a str,
-    /// Whether the source polls its tables, which affects the deduplication IDs.
+    /// Whether the source polls its tables. A polled event can contain the time at which it was read, which changes after
+    /// a restart and so must be left out of its deduplication ID.
     pub is_polling: bool,
     /// Whether the sink is started only to test its settings, as by `check`. It then creates and sends nothing.
     pub is_probe: bool,
@@ -44,8 +48,9 @@ pub(super) struct SinkContext<'a> {
 pub(super) trait Connector: Send + Sync + 'static {
     type Connection: Connection;
 
-    /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again. A broker that remembers
-    /// only recent IDs would otherwise store the old events of a key, and discard the newest.
+    /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again. This is for a broker that
+    /// remembers only recent IDs. With unchanged IDs, it would store a key's old events again but discard the recent ones as
+    /// duplicates, so that the key would end on an outdated event.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = false;
 
     /// The most requests in flight.
@@ -54,6 +59,7 @@ pub(super) trait Connector: Send + Sync + 'static {
     fn connect(&self) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
 }
 
+/// A client that sends events to the receiver. The driver calls it for several events concurrently.
 pub(super) trait Connection: Send + Sync + 'static {
     /// Sends one event and waits for the reply. The implementation must apply a timeout, because the driver has none.
     fn send(
@@ -67,7 +73,8 @@ pub(super) trait Connection: Send + Sync + 'static {
         pending()
     }
 
-    /// Collects the broker's limits, missing objects and warnings. It is called only if [`SinkContext::is_probe`] is set.
+    /// Collects what `pgoutbox check` prints about the broker: its size limit, the missing objects that a real start would
+    /// create, and warnings. It is called only if [`SinkContext::is_probe`] is set.
     fn inspect(&self) -> impl Future<Output = ProbeDetails> + Send {
         async { ProbeDetails::default() }
     }
@@ -76,7 +83,7 @@ pub(super) trait Connection: Send + Sync + 'static {
 /// The result of one request.
 pub(super) enum Reply {
     Accepted,
-    /// The class says whether the event is invalid, the destination needs an operator, or a retry may succeed.
+    /// The failure's class says whether the event is invalid, the destination needs an operator, or a retry may succeed.
     Failed(Failure),
     /// The sink must connect again.
     Unreachable(Failure),
@@ -85,6 +92,7 @@ pub(super) enum Reply {
 impl Reply {
     /// Builds the reply for a request that the receiver may or may not have accepted, as after a timeout.
     pub(super) fn unconfirmed(failure: Failure) -> Self {
+        // `unacknowledged` marks the failure as a timeout whose delivery is in doubt.
         Self::Failed(failure.unacknowledged())
     }
 
@@ -96,6 +104,7 @@ impl Reply {
                 Outcome::Rejected(failure)
             }
             Self::Failed(failure) => Outcome::Returned(failure),
+            // The scope makes the relay blame the whole sink, and not this event or its destination.
             Self::Unreachable(failure) => Outcome::Returned(failure.with_scope(FailureScope::Sink)),
         }
     }
@@ -125,6 +134,7 @@ pub(super) struct RequestSink {
 }
 
 impl RequestSink {
+    /// Tries once to connect, and spawns the driver. If that attempt fails and `needs_broker` is false, the driver retries.
     pub(super) async fn start(
         connector: impl Connector,
         context: SinkContext<'_>,
@@ -150,25 +160,31 @@ impl RequestSink {
     }
 }
 
-// This sink holds no deliveries while it is blocked, so the relay never has to withdraw any from it.
+// `SinkClient::withdraw_all`, with which the relay takes events back from an unreachable sink to park them, keeps its empty
+// default. This sink hands all events back by itself when it loses its connection.
 impl SinkClient for RequestSink {
+    /// Allows one event in flight per lane, which for this sink is an ordering key.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::Fixed(1)
     }
 
+    /// Returns the limit on requests in flight, which is also the capacity of the inbox.
     fn concurrency(&self) -> Option<usize> {
         Some(self.inbox.capacity)
     }
 
+    /// Declares that the receiver may discard a repeated event, because of its deduplication ID.
     fn deduplicates(&self) -> bool {
         true
     }
 
+    /// Queues the event for the driver. Returns `false` if the inbox is full or the sink is not connected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         self.inbox.push(id, event)
     }
 
-    /// Stores how often `pgoutbox recover` has requested each table's rows again, for the deduplication IDs.
+    /// Stores how often `pgoutbox recover` has requested each table's rows again. The driver appends that count to the
+    /// deduplication IDs if [`Connector::RECOVERY_CHANGES_DEDUPLICATION_IDS`] is set.
     fn set_recoveries(&mut self, recoveries: &Recoveries) {
         self.inbox.recoveries.lock().clone_from(recoveries);
     }
@@ -177,6 +193,7 @@ impl SinkClient for RequestSink {
         self.inbox.work_available.notify_one();
     }
 
+    /// Makes a driver that waits to reconnect try at once.
     fn cancel_backoff(&mut self) {
         self.inbox.retry_requested.notify_waiters();
     }
@@ -187,6 +204,7 @@ impl SinkClient for RequestSink {
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            // `finish` makes the driver exit once it is idle. It returns `false` without a connection, when nothing is in flight.
             let may_have_deliveries = self.inbox.finish();
             if may_have_deliveries {
                 timeout(grace, &mut self.driver).await.ok();

@@ -20,7 +20,8 @@ const PROBE_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMode {
-    /// The sink needs its broker, but creates nothing. A destination that fails is reported to the mailbox as blocked.
+    /// The start only tests the settings. It fails unless the broker is reachable, and creates nothing. If it fails because
+    /// of one destination, a `Report::Blocked` in the mailbox names that destination.
     Probe,
     /// The start fails unless the broker is reachable.
     RequireBroker,
@@ -42,6 +43,7 @@ pub async fn start(
     let is_probe = mode == StartMode::Probe;
     let needs_broker = mode != StartMode::ConnectInBackground;
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
+    // Only the HTTP and NATS sinks take this context.
     let context =
         SinkContext { relay: &config.name, is_polling, is_probe, needs_broker, mailbox, metrics };
     let mailbox = mailbox.clone();
@@ -50,8 +52,10 @@ pub async fn start(
     let started = match sink {
         SinkConfig::Kafka(kafka) => {
             let mut kafka = kafka.clone();
+            // Unless the user has set `linger.ms`, the relay forms the batches itself by delaying events.
             if sink.batches_adaptively() {
-                // Without a linger, the client would send the start of a batch while the relay still enqueues the rest.
+                // The client still needs a short linger, or it would send the start of a batch while the relay enqueues the rest.
+                // All property values have the type `Secret`, because some are passwords.
                 let millis = config.client_linger().as_secs_f64() * 1000.0;
                 kafka.properties.insert("linger.ms".to_owned(), Secret::new(millis.to_string()));
             }
@@ -86,6 +90,7 @@ pub async fn start(
         SinkConfig::Http(http) => return http::start(http, context).await.map(boxed),
         #[cfg(feature = "nats")]
         SinkConfig::Nats(nats) => {
+            // The targets are the subject templates of the routes to this sink.
             return super::nats::start(nats, config.targets(index).collect(), context)
                 .await
                 .map(boxed);
@@ -120,13 +125,14 @@ pub struct SinkProbe {
     pub outcome: Result<FixedDestinations, Failure>,
 }
 
-/// Destinations that are the same for every event of a route, and so are known before the first one.
+/// The result of a successful probe. It lists the sink's *fixed* destinations, whose names have no template placeholder
+/// and so are known before any event arrives.
 #[derive(Debug)]
 pub struct FixedDestinations {
     /// The sink's word for a destination, in the singular, such as `topic`.
     pub kind: &'static str,
     pub names: Vec<String>,
-    /// The broker's limits, missing objects and warnings that the probe has found.
+    /// What else the probe has found: the broker's size limit, the missing objects that `run` would create, and warnings.
     pub details: ProbeDetails,
 }
 
@@ -139,7 +145,8 @@ pub async fn probe_sinks(config: &Config) -> Result<Vec<SinkProbe>, Failure> {
     Ok(probe_with_mailboxes(config).await?.into_iter().map(|(probe, _)| probe).collect())
 }
 
-/// Probes the sinks, and returns their failures in a form that a reload can compare with those of the running configuration.
+/// Probes the sinks, and returns each failure with its sink's settings and the failing destination, if there is one. A reload
+/// compares these with the faults of the running configuration, to find out which ones are new.
 pub async fn probe_for_faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
     let probes = probe_with_mailboxes(config).await?;
     let mut faults = Vec::new();
@@ -153,6 +160,7 @@ pub async fn probe_for_faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Fai
 
 /// Probes the sinks in their configured order. Each result comes with the mailbox that holds the sink's reports.
 async fn probe_with_mailboxes(config: &Config) -> Result<Vec<(SinkProbe, Mailbox)>, Failure> {
+    // A sink cannot start without metrics. These ones are discarded after the probe.
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
         Failure::configuration("cannot register the sinks' metrics").cause(error)
@@ -184,6 +192,7 @@ pub fn literal_destinations(config: &Config, sink_index: usize) -> Vec<String> {
         TargetConfig::Exchange { exchange, .. } => {
             exchange.literal().filter(|name| !name.is_empty())
         }
+        // The route drops its events.
         TargetConfig::Nowhere => None,
     });
     let mut names: Vec<String> = names.collect();
@@ -196,6 +205,7 @@ pub fn literal_destinations(config: &Config, sink_index: usize) -> Vec<String> {
 /// used with the default exchange, whose name is empty.
 fn literal_queues(config: &Config, sink_index: usize) -> Vec<String> {
     let names = config.targets(sink_index).filter_map(|target| match target {
+        // `exchange` is a template, and one without parts is the empty name.
         TargetConfig::Exchange { exchange, routing_key } if exchange.parts.is_empty() => {
             routing_key.literal()
         }

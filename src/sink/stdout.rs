@@ -2,6 +2,8 @@
 //!
 //! A write blocks for as long as nobody reads the pipe, so a separate writer thread does the writing. An event is
 //! acknowledged once its line has been written and flushed. After the pipe is closed, nothing is acknowledged.
+//!
+//! `line` formats an event as JSON, and `summary` formats it for a terminal.
 
 mod line;
 mod summary;
@@ -44,7 +46,8 @@ pub struct StdoutSink {
 struct LineBatch {
     text: Vec<u8>,
     deliveries: Vec<DeliveryId>,
-    /// Whether an event was refused after these lines, so that the relay waits for a [`Report::Room`].
+    /// Whether `enqueue` refused an event after these lines, because too much output was waiting. The relay then sends nothing
+    /// until the writer takes this batch and sends [`Report::Room`].
     must_report_room: bool,
 }
 
@@ -80,12 +83,14 @@ impl StdoutSink {
 }
 
 impl SinkClient for StdoutSink {
+    /// Returns the event's lane, and whether that lane accepts events now, which it always does.
     fn lane(&mut self, _: &RoutedEvent) -> (Lane, bool) {
         // All events share one lane, because the output is a single ordered stream.
         let is_open = true;
         (Lane(0), is_open)
     }
 
+    /// Allows any number of events in flight, because the writer keeps their order.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::Unlimited
     }
@@ -168,6 +173,7 @@ fn write_lines(
         }
 
         if let Err(error) = output.write_all(&batch.text).and_then(|()| output.flush()) {
+            // Without a destination, the report applies to the whole sink.
             mailbox.put(Report::Blocked { destination: None, failure: write_failure(error) });
             return;
         }
@@ -176,6 +182,7 @@ fn write_lines(
     }
 }
 
+/// Describes a failed write. The failure is `definite`, which means that retrying cannot help.
 fn write_failure(error: io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return Failure::definite("stdout closed")

@@ -1,10 +1,10 @@
 //! Inspects the frames that the broker sends to lapin, the AMQP client. The sink needs two facts that lapin hides:
 //!
 //! - `connection.start` names the server's version and its SASL mechanisms.
-//! - RabbitMQ returns a message that no queue takes, and then acknowledges it like any other. lapin
-//!   attaches the return to whatever confirm it completes next, which may be another message's
-//!   (`Acknowledgements::complete_pending`). The return comes before the ack, so it has been noted here by
-//!   the time lapin completes the message's own confirm.
+//! - `basic.return` identifies a message that no queue has taken. RabbitMQ then acks that message like any other, so only
+//!   the return shows that it has failed. lapin attaches the return to whatever confirm it completes next, which may be
+//!   another message's (see its `Acknowledgements::complete_pending`). This module records the return with its message's
+//!   ID instead. The broker sends the return before the ack, so the record exists when the sink handles the ack.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -87,6 +87,7 @@ impl Tap {
         self.greeting.get()
     }
 
+    /// Removes and yields the messages that the broker has returned on `channel`, oldest first.
     pub(super) fn take_returns(&self, channel: u16) -> Vec<(Envelope, basic::Return)> {
         self.returns.lock().remove(&channel).unwrap_or_default()
     }
@@ -144,6 +145,7 @@ mod tests {
             mechanisms: "PLAIN AMQPLAIN".into(),
             locales: "en_US".into(),
         };
+        // Channel 0 carries the methods that concern the whole connection.
         AMQPFrame::Method(0, AMQPClass::Connection(connection::AMQPMethod::Start(start)))
     }
 
@@ -167,6 +169,7 @@ mod tests {
         ]
     }
 
+    /// Builds a publisher confirm. The tap must skip it, so its fields are arbitrary.
     fn ack(channel: u16) -> AMQPFrame {
         let ack = basic::Ack { delivery_tag: 1, multiple: true };
         AMQPFrame::Method(channel, AMQPClass::Basic(basic::AMQPMethod::Ack(ack)))
@@ -207,6 +210,7 @@ mod tests {
                 let expected: Vec<_> = returned.map(|(id, _)| (envelope(id), NO_ROUTE_REPLY_CODE)).collect();
                 let taken = tap.take_returns(channel).into_iter().map(|(message, method)| (message, method.reply_code));
                 prop_assert_eq!(taken.collect::<Vec<_>>(), expected);
+                // A return can be taken only once.
                 prop_assert!(tap.take_returns(channel).is_empty(), "once");
             }
         }

@@ -18,8 +18,11 @@ const NULL_LENGTH: u64 = u64::MAX;
 /// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name.
 ///
 /// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss. Event IDs repeat across
-/// tables and after a sequence restarts, so the hash covers the whole message, except the time at which a poller read it.
-/// Resends, dead letters and events that the Cassandra backend repeats on purpose differ in a header, and so get new IDs.
+/// tables and after a sequence restarts, so the hash covers the whole message. If the source polls, the message can contain
+/// the time at which its row was read. That time is left out, because it changes when the row is read again.
+///
+/// A resend, a dead letter or a Cassandra sweep repeats an event on purpose. The header that it adds to the message
+/// changes the ID, so that the receiver does not discard the repetition.
 pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEvent) -> String {
     let read_at = if is_polling { read_time(event) } else { None };
     let without_read_time = |part| remove_time(part, read_at.as_deref());
@@ -31,6 +34,7 @@ pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEven
         hash.update(part.unwrap_or_default());
     };
 
+    // `event` is the outgoing message, and its field `event` is the outbox row from which it was built.
     let row = &event.event;
     for text in [relay, &row.shape.schema, &row.shape.table, &event.destination.name()] {
         hash_field(Some(text.as_bytes()));
@@ -54,8 +58,9 @@ pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEven
 
 /// Returns the time at which a polled row was read, if its message may contain that time, which differs after a restart.
 ///
-/// The poller uses the read time as the commit time. It dates the message unless the row has a creation time, or the
-/// message is a resend, which has the time of its request.
+/// The poller does not know a row's commit time, and puts the read time in `commit_time_micros`. A message uses that as the
+/// time of its event, except in two cases whose time is stable: the row has a creation time, or the message is a resend,
+/// which carries the time at which the operator requested it.
 fn read_time(event: &RoutedEvent) -> Option<String> {
     let has_stable_time = event.event.created_at_micros().is_some()
         || event.headers.iter().any(|(name, _)| name == RESENT_HEADER);

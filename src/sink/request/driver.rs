@@ -22,8 +22,9 @@ use crate::sink::{DeliveryId, Report};
 
 const RECONNECT_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-/// How long a request still counts as in flight after it found the receiver unavailable, as with status 500. Such a failure
-/// does not make the relay lower its concurrency, so this delay bounds the load until a circuit breaker opens.
+/// How long to delay the outcome of a request that found the receiver unavailable, as with status 500. The relay does not
+/// lower its number of concurrent requests after such a failure, so a receiver that fails quickly would be flooded until
+/// a circuit breaker opens. During this delay the request still counts as in flight, which limits the rate.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) struct RequestDriver<C> {
@@ -31,8 +32,8 @@ pub(super) struct RequestDriver<C> {
     /// The queue of events from the relay. It accepts events only while open, and returns them to the relay when closed.
     pub inbox: Arc<RequestInbox>,
     pub relay_name: String,
-    /// A receiver recognizes a redelivered event by its deduplication ID.
-    /// This says whether the source polls its tables, which affects those IDs.
+    /// Whether the source polls its tables. Each request has a *deduplication ID*, a hash by which the receiver recognizes a
+    /// redelivered event. For a polled event, that hash omits the time of reading, which changes after a restart.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
     /// The events whose `Retry-After` has not passed yet.
@@ -47,6 +48,7 @@ impl<C: Connector> RequestDriver<C> {
             self.inbox.mailbox.set_connected(connection.is_ok());
             match connection {
                 Ok(connection) => {
+                    // Each failed attempt has reported the sink as blocked, and `open` must then revoke that report.
                     let was_blocked = failures > 0;
                     self.inbox.open(was_blocked);
                     self.serve(&connection).await;
@@ -54,6 +56,7 @@ impl<C: Connector> RequestDriver<C> {
                     failures = 0;
                 }
                 Err(failure) => {
+                    // Without a destination, the report applies to the whole sink.
                     self.inbox.mailbox.put(Report::Blocked { destination: None, failure });
                     failures += 1;
                 }
@@ -77,7 +80,7 @@ impl<C: Connector> RequestDriver<C> {
     }
 
     /// Sends events on `connection` until it closes, the receiver is unreachable or the sink stops. In the last two cases, it
-    /// first awaits the requests in flight, so that none can arrive after its retry.
+    /// first awaits the requests in flight. An abandoned request could otherwise reach the receiver after its own retry.
     async fn serve(&self, connection: &C::Connection) {
         let mut in_flight = FuturesUnordered::new();
         let mut must_reconnect = false;
@@ -90,6 +93,7 @@ impl<C: Connector> RequestDriver<C> {
                     .extend(events.into_iter().map(|(id, event)| self.send(connection, id, event)));
             }
             self.inbox.mailbox.put_all(reports.drain(..));
+            // The inbox is finishing once the relay has asked the sink to stop.
             if in_flight.is_empty() && (must_reconnect || self.inbox.is_finishing()) {
                 return;
             }
@@ -110,7 +114,8 @@ impl<C: Connector> RequestDriver<C> {
         }
     }
 
-    /// Sends one event. If its `Retry-After` has not passed, repeats its last failure instead.
+    /// Sends one event. If the receiver has answered an earlier attempt with a `Retry-After` that has not passed yet, sends
+    /// nothing and returns that attempt's failure again.
     async fn send(
         &self,
         connection: &C::Connection,
@@ -118,7 +123,8 @@ impl<C: Connector> RequestDriver<C> {
         event: RoutedEvent,
     ) -> (DeliveryId, Reply) {
         let mut dedup_id = deduplication_id(&self.relay_name, self.is_polling, &event);
-        // Rows that `pgoutbox recover` sends again need new IDs, or the receiver would discard them.
+        // `pgoutbox recover` can send a table's processed rows again. They need new IDs, or the receiver would discard them.
+        // The suffix counts how often that has been requested for this event's table.
         if C::RECOVERY_CHANGES_DEDUPLICATION_IDS
             && let Some(count) = self.inbox.recovery_count(&event.event.shape)
         {
@@ -127,6 +133,7 @@ impl<C: Connector> RequestDriver<C> {
 
         let reply = match self.throttled.reply_if_throttled(&dedup_id) {
             Some(reply) => reply,
+            // `record` remembers the reply's `Retry-After`, if it has one, and passes the reply on.
             None => self.throttled.record(&dedup_id, connection.send(&event, &dedup_id).await),
         };
         if matches!(&reply, Reply::Failed(failure) if failure.kind() == FailureKind::Unavailable) {

@@ -22,8 +22,8 @@ pub(super) struct RequestInbox {
     pub retry_requested: Notify,
     /// The maximum number of queued events.
     pub capacity: usize,
-    /// How often `pgoutbox recover` has requested processed rows again, by schema and table.
-    /// The count can be part of an event's deduplication ID, so that the receiver does not discard those rows.
+    /// How often `pgoutbox recover` has requested processed rows again, by schema and table. The driver can append this
+    /// count to the ID by which the receiver detects duplicates, so that the receiver does not discard those rows.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -32,7 +32,8 @@ pub(super) struct RequestInbox {
 struct InboxState {
     queue: VecDeque<(DeliveryId, RoutedEvent)>,
     /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
-    /// A reset that the relay has not seen yet would otherwise make it send the new events twice.
+    /// The count covers all reports up to the last opening, and so includes the reset of the closing before it. If the relay
+    /// pushed an event and only then took that reset, it would enqueue the event a second time.
     required_reports: Option<u64>,
     /// Whether an event was refused, so that the relay waits for `Report::Room`.
     must_report_room: bool,
@@ -52,7 +53,8 @@ impl RequestInbox {
         }
     }
 
-    /// Queues an event. Returns `false` if the inbox is full or closed, or the relay has not yet seen it open.
+    /// Queues an event. Returns `false` if the inbox is full or closed, or if the relay has not yet taken the reports that
+    /// [`Self::open`] put in the mailbox.
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
         let mut state = self.state.lock();
         let has_room = state.queue.len() < self.capacity
@@ -86,8 +88,10 @@ impl RequestInbox {
     /// Starts to accept events. `was_blocked` says that the driver has reported the sink as blocked, which this revokes.
     pub(super) fn open(&self, was_blocked: bool) {
         let mut state = self.state.lock();
+        // Without a destination, the report applies to the whole sink.
         let unblocked = was_blocked.then_some(Report::Unblocked { destination: None });
         let reports = unblocked.into_iter().chain([Report::Room]);
+        // The mailbox numbers its reports from 1, so the relay has seen these once it has taken `last_report_number` reports.
         self.mailbox.put_all_numbered(reports, |last_report_number| {
             state.required_reports = Some(last_report_number);
         });
@@ -98,7 +102,8 @@ impl RequestInbox {
         let mut state = self.state.lock();
         state.required_reports = None;
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
-        // `Withdrawn` lists the deliveries that never reached the receiver. `SlowStart` is the normal pace of sending.
+        // `Withdrawn` lists the deliveries that never reached the receiver. A reset must name a pace, which limits the events in
+        // flight per lane. The pace has no effect on these sinks, whose limit is always one.
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);
     }
 

@@ -1,7 +1,10 @@
 //! Remembers each event's `Retry-After`, so that the request driver does not send the event again too early.
 //!
-//! The relay itself pauses a destination only for the first failure of an ordering key. This module covers the later ones
-//! too. It identifies events by their deduplication ID, which stays the same when an event is parked and retried.
+//! The relay also honors `Retry-After`, by pausing the whole destination. But it does so only when an ordering key first
+//! fails, and not when the retries of that key fail again. This module enforces the delay for those retries too.
+//!
+//! Events are identified by their *deduplication ID*, the hash of the message by which a receiver detects duplicates. That
+//! ID stays the same when an event is parked and retried.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,13 @@
 //! Tests the RabbitMQ state machine against models of the relay, the sink's driver and the broker.
 //!
-//! Each delivery must end with one truthful outcome or with a *reset*, the report that tells the relay to enqueue all
-//! unsettled deliveries again. A *probe* is a single message on a separate channel, which tests a destination.
-//! With *pipelining*, a key may have several messages in flight.
+//! A *delivery* is one event that the relay has given to the sink. Each must end with exactly one outcome, or with a
+//! *reset*, the report that tells the relay to enqueue all unsettled deliveries again. An outcome may be an acknowledgement
+//! only if the broker has stored the message.
+//!
+//! The relay asks `PublishState::admit` for room before it adds a message to its batch, and hands the batch to `accept`.
+//! Both get the number of reports that the relay has taken from the mailbox, and refuse messages until it has seen the last
+//! reset. Messages normally share one channel. A *probe* is a single message on a separate channel, which tests a
+//! destination. With *pipelining*, a key may have several messages in flight.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +18,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::sink::rabbitmq::probe::PublishProbeResult;
 
+/// The values are arbitrary, because the state machine only passes them on.
 const LIMITS: MessageLimits = MessageLimits { max_frame_bytes: 4096, max_body_bytes: 100 };
 const MAX_IN_FLIGHT: usize = 5;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +33,7 @@ enum Step {
     Enqueue(u8),
     /// The relay hands its batch to the sink.
     Seal,
+    /// The relay hands over its batch, and then handles all reports in the mailbox.
     TakeReports,
     /// The relay takes all its deliveries back.
     Withdraw,
@@ -35,17 +42,19 @@ enum Step {
     /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed ones, modulo their count.
     Ack(usize),
     Nack(usize),
+    /// The broker sends a message back as unroutable. The message stays unconfirmed, and a later ack does not store it.
     Return(usize),
     /// The running probe is acknowledged (0), has its message rejected (1), times out (2) or has its exchange rejected (3).
     EndProbe(u8),
     /// The broker closes the channel, and blames a message (`true`) or an exchange (`false`).
     CloseChannel(bool),
     LoseConnection,
+    /// The broker stops reading from the connection (`connection.blocked`).
     Block,
     Unblock,
     /// The attempt to reopen the channel or the connection succeeds (`true`) or fails (`false`).
     Recover(bool),
-    /// This many seconds pass.
+    /// This many seconds pass. Without a connection, the driver instead reports that connecting is slow.
     Wait(u64),
 }
 
@@ -82,7 +91,7 @@ struct Model {
     next_id: u64,
     /// The deliveries that the relay has enqueued, and for which it has seen neither an outcome nor a reset.
     unsettled: BTreeSet<DeliveryId>,
-    /// Whether the sink has refused a message, and has not reported `Room` since.
+    /// Whether the sink has refused a message, and has not yet sent `Report::Room` to let the relay continue.
     awaits_room: bool,
     acknowledged: usize,
 }
@@ -280,15 +289,19 @@ impl Model {
     fn assert_may_publish(&self, id: DeliveryId) {
         assert_eq!(self.link, Link::Up);
         assert!(self.unsettled.contains(&id), "{id:?} is published after its reset");
+        // A reset that the relay has not taken yet would make it send earlier events again, behind this message.
         assert!(!self.mailbox.iter().any(|it| matches!(it, Report::Reset(_))), "before a reset");
         let in_flight = Vec::from_iter(self.published.iter().map(|it| it.id).chain(self.probe));
         assert!(in_flight.len() < MAX_IN_FLIGHT);
+        // A message that is in flight but not in `unsettled` was withdrawn. The broker could store it after this one.
         assert!(in_flight.iter().all(|it| self.unsettled.contains(it)), "beside a withdrawn one");
         if self.state.settings.is_pipelined {
+            // Delivery IDs grow in the order of enqueuing, so a higher one in flight has overtaken this message.
             assert!(in_flight.iter().all(|it| *it < id), "{id:?} is overtaken");
         }
     }
 
+    /// Simulates the end of the shared channel: the broker forgets the probe and all unconfirmed messages.
     fn close(&mut self, link: Link) {
         self.link = link;
         self.probe = None;
@@ -298,6 +311,7 @@ impl Model {
     /// Restores the connection, and acknowledges every message that can still be in flight.
     fn recover_and_drain(&mut self) {
         self.run([Step::Seal, Step::Recover(true), Step::Unblock, Step::RetryNow]);
+        // Each round completes at least one message, whether it is on the shared channel or in a probe.
         for _ in 0..=MAX_IN_FLIGHT {
             self.run([Step::Ack(0), Step::EndProbe(PROBE_ACKNOWLEDGED), Step::TakeReports]);
         }
@@ -359,6 +373,8 @@ fn the_confirm_timeout_excludes_the_time_in_which_the_broker_blocks() {
 
 #[test]
 fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
+    // One of two messages is acked just before the timeout. The connection survives the second wait only if that was the
+    // older message, at index 0.
     for (index, link) in [(0, Link::Up), (1, Link::NeedsConnection)] {
         let mut model = Model::without_pipelining();
         let wait = Step::Wait(CONFIRM_TIMEOUT.as_secs() - 1);
