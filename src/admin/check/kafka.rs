@@ -20,6 +20,8 @@ const MAX_TOPICS: usize = 200;
 
 /// Connects to each broker, and checks the settings of the topics that events go to. `sink_started` says whether the
 /// caller could start the sink. If not, the caller reports that failure, and only the brokers are checked.
+///
+/// `sink.subject` is the label under which the findings are printed.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     kafka: &KafkaConfig,
@@ -56,6 +58,7 @@ pub(super) async fn check(
             let max_event_size = sink.config.source.limits().max_event_size;
             findings.extend(topics::check(&sink.subject, &cluster, max_event_size));
         }
+        // The warning reads "topics are not checked".
         Err(failure) => findings.push(Finding::not_checked(&sink.subject, "topics are", &failure)),
     }
     Ok(findings)
@@ -114,8 +117,8 @@ mod tests {
         };
         let refused = Some("Connection refused");
         let brokers = [broker(1, None), broker(2, refused), broker(3, refused)];
-        let findings =
-            unreachable_broker_findings("sink `events`", &brokers, Some(&BTreeSet::from([1, 2])));
+        let leaders = BTreeSet::from([1, 2]);
+        let findings = unreachable_broker_findings("sink `events`", &brokers, Some(&leaders));
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         insta::assert_snapshot!(lines.join("\n"), @"
         error    sink `events`: broker 2 advertises the address `b2:9092`, which is unreachable from this host: Connection refused

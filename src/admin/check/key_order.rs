@@ -6,7 +6,8 @@
 //! the configuration and the tables' columns, and needs no events.
 //!
 //! A `TableRoute` is a route as it applies to one table. A placeholder of its templates is *varying* if its value may
-//! differ between the events of one key. Its *splitting column* is one outside the key on which it has a condition.
+//! differ between the events of one key. A route's *splitting column* is a column outside the ordering key on which the route has a
+//! condition, so that it matches only some events of a key. A key is *absent* if the table has neither `order_by` nor an aggregate ID.
 
 mod key;
 mod route;
@@ -116,6 +117,8 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
              ordering between them",
             show_template(message_key)
         );
+        // A table without an ordering key should order by that column, or send no message key if `name` is not a column.
+        // Any other table should build its message key from the ordering key.
         let fix = match (key.is_absent(), key.order_by_with(name)) {
             (true, Some(order_by)) => format!("in the table's settings, `{order_by}`"),
             (true, None) => "`key: null`".to_owned(),
@@ -137,21 +140,22 @@ fn check_route_pairs(key: &OrderingKey<'_>, routes: &[TableRoute<'_>]) -> Vec<Fi
             continue;
         }
 
-        let mut numbers = Vec::new();
-        let mut others = Vec::new();
+        let mut later_route_numbers = Vec::new();
+        let mut later_route_descriptions = Vec::new();
         for (second_index, second) in routes.iter().enumerate().skip(index + 1) {
             let may_split = !second.drops_events()
                 && first.may_share_a_key(second)
                 && first.destination != second.destination;
-            // `second` gets no event of the shared keys if an earlier route matches them all.
+            // The shared keys are those that both `first` and `second` match. If a route before `second` takes every event of these
+            // keys, then `second` never receives any of them, and so splits nothing.
             let mut earlier_routes = routes.iter().take(second_index);
             if may_split && !earlier_routes.any(|earlier| earlier.covers_shared_keys(first, second))
             {
-                numbers.push(second.number.to_string());
-                others.push(second.describe());
+                later_route_numbers.push(second.number.to_string());
+                later_route_descriptions.push(second.describe());
             }
         }
-        if others.is_empty() {
+        if later_route_descriptions.is_empty() {
             continue;
         }
 
@@ -159,14 +163,14 @@ fn check_route_pairs(key: &OrderingKey<'_>, routes: &[TableRoute<'_>]) -> Vec<Fi
             "{} matches some events of an ordering key ({key}) by `{splitting_column}`, and {} the rest, with \
              no ordering between them",
             first.describe(),
-            others.join(", "),
+            later_route_descriptions.join(", "),
         );
         let fix = format!(
             "route all events of a key to one destination and filter in the consumers (the \
              `eventType` header holds the event type), or `match` by `{}` only",
             key.names().join("` and `"),
         );
-        let subject = format!("routes {}, {}", first.number, numbers.join(", "));
+        let subject = format!("routes {}, {}", first.number, later_route_numbers.join(", "));
         findings.push(Finding::warning(subject, message).fix(fix));
     }
     findings

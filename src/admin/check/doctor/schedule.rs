@@ -19,9 +19,12 @@ pub(super) async fn check(
     let mut findings = Vec::new();
     for table in &configured {
         let status = table.status(session).await?;
-        // Even without an error, rows can be late, or be left alone because the table is replicated.
+        // The error is the cause of a failure, together with its fix if one is known.
+        let error = status.error();
+        // Even without an error, rows can be late. The relay also moves no rows while a logical replication subscription
+        // writes the table.
         let delay = status.overdue_message().or_else(|| status.subscription_notice());
-        findings.push(match (status.error(), delay) {
+        findings.push(match (error, delay) {
             (Some((cause, Some(fix))), _) => Finding::warning(SUBJECT, cause).fix(fix),
             (Some((cause, None)), _) | (None, Some(cause)) => Finding::warning(SUBJECT, cause),
             (None, None) => {
@@ -34,6 +37,7 @@ pub(super) async fn check(
         }
     }
 
+    // The database can have further schedule tables. Overdue rows in such a table suggest that no relay serves it.
     for name in existing_tables(session).await? {
         if configured.iter().any(|table| table.name == name) {
             continue;
@@ -43,7 +47,7 @@ pub(super) async fn check(
             "SELECT FROM {} WHERE error IS NULL AND deliver_at < now() - interval '1 min' LIMIT 1",
             name.sql()
         );
-        // Another relay's table may be unreadable.
+        // The query inherits the SQL session's timeouts. Its failure is ignored, because another relay's table may be unreadable.
         let has_overdue_events = session
             .has_rows("reading a schedule table", Limits::INHERITED, &sql)
             .await
@@ -62,7 +66,7 @@ pub(super) async fn check(
     Ok(findings)
 }
 
-/// Warns if the schedule table has the wrong owner, or if its ID sequence is behind its rows.
+/// Warns if the outbox's owner cannot alter the schedule table, or if the table's ID sequence is behind the IDs of its rows.
 async fn check_owner_and_sequence(
     table: &ScheduleTable,
     session: &SqlSession,

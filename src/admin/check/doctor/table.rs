@@ -13,7 +13,7 @@ use crate::report::finding::Finding;
 
 /// Returns these properties of table `$1.$2`:
 ///
-/// 1. Whether row security applies to the role. The function accounts for owners, superusers and `BYPASSRLS`.
+/// 1. Whether row security applies to the role. `row_security_active` accounts for owners, superusers and `BYPASSRLS`.
 /// 2. The invalid indexes. A partitioned index is left out, because it is invalid merely while a partition lacks its own.
 /// 3. Whether a new column must be a serial rather than an identity, which partitions support only from PostgreSQL 17.
 /// 4. The roles that may insert into the table. They would need a grant on the sequence of a serial.
@@ -59,8 +59,10 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         let needs_serial: bool = row.get(2);
         let writers: Vec<String> = row.get(3);
 
-        // The order column's sequence must follow the order of the inserts. The text names the affected events in the warning.
-        findings.extend(polling::check_sequence_order(table, "backfilled events"));
+        // A backfill sorts rows by the table's *order column*, such as an identity column. Warn if that column's sequence can
+        // hand out values in a different order than the rows are inserted.
+        let affected_events = "backfilled events";
+        findings.extend(polling::check_sequence_order(table, affected_events));
         let mut warn = |message: String, fix: String| {
             let subject = format!("table `{}`", table.name);
             findings.push(Finding::warning(subject, message).fix(fix));
@@ -94,10 +96,13 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 async fn check_immediate_deletion(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let Some(slot) = &config.source.slot else { return Ok(None) };
-    // The recent events may have been logical messages, which have no row. Without stored state, no event is recorded.
-    if !config.source.messages.is_empty()
-        || StoredState::read(session, slot).await?.is_none_or(|it| it.current_state().is_none())
-    {
+    // Empty tables prove nothing if the recent events may have been logical messages, which have no row.
+    if !config.source.messages.is_empty() {
+        return Ok(None);
+    }
+    // The time of the last processed event is known only if the relay has stored its state in the current format.
+    let stored = StoredState::read(session, slot).await?;
+    if stored.is_none_or(|stored| stored.current_state().is_none()) {
         return Ok(None);
     }
 
@@ -136,6 +141,6 @@ fn add_order_column_fix(table: &str, needs_serial: bool, writers: &[String]) -> 
         literal(table),
         literal(&writers.join(", ")),
     );
-    let quote = dollar_quote(&body);
-    format!("{add}, `DO {quote} {body} {quote}`")
+    let delimiter = dollar_quote(&body);
+    format!("{add}, `DO {delimiter} {body} {delimiter}`")
 }

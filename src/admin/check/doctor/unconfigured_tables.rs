@@ -1,4 +1,4 @@
-//! Warns, in `pgoutbox check`, of tables that are published and look like outboxes, but are not in the configuration.
+//! Warns, in `pgoutbox check`, of tables that are in the publication and look like outboxes, but are not in the configuration.
 //!
 //! The relay advances its slot past their inserts without sending them.
 

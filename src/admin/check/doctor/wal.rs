@@ -15,7 +15,11 @@ use crate::primitives::unit::{show_bytes, show_seconds};
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
-/// Returns the limit in bytes (negative if there is none), and the WAL bytes and seconds since the statistics were reset.
+/// Returns three columns:
+///
+/// 1. `max_slot_wal_keep_size`, converted from MiB to bytes. It is negative if there is no limit.
+/// 2. The bytes of WAL written since the statistics were reset.
+/// 3. The seconds since that reset.
 const LIMIT_AND_WAL_WRITTEN: &str = "\
 SELECT (SELECT setting::float8 * 1048576
         FROM pg_settings WHERE name = 'max_slot_wal_keep_size'),
@@ -111,9 +115,11 @@ fn check_wal_status(name: &str, slot: &SlotInfo) -> Option<Finding> {
     }
     let status = slot.wal_status.as_deref()?;
     let invalidation_reason = None;
+    // A `Danger` describes a threat to the slot, and its remedy. A healthy status has none.
     let mut danger = Danger::from_wal_status(name, status, invalidation_reason)?;
 
-    // If nothing reads the slot, the fix suggests starting the relay before changing a server setting.
+    // `Remedy::Reload` advises changing a server setting, and prints `intro` before the command. If no process reads the slot,
+    // the first advice is to start the relay.
     if slot.holder.is_none()
         && let Remedy::Reload { intro, .. } = &mut danger.remedy
     {
@@ -173,6 +179,7 @@ mod tests {
 
     #[test]
     fn less_than_an_hour_of_statistics_is_not_extrapolated() {
+        // The WAL of these 60 seconds counts as that of a full hour, so it only has to fit into the limit of 1 GiB.
         assert_severity(GIB, GIB * 0.9, 60.0, Level::Ok);
         assert_severity(GIB, GIB * 1.1, 60.0, Level::Warning);
         assert_severity(GIB, 0.0, 0.0, Level::Ok);

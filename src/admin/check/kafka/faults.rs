@@ -111,6 +111,7 @@ fn check_replication(
         "increase the replication factor to 3 with `kafka-reassign-partitions.sh`, then set \
          `min.insync.replicas=2`",
     );
+    // `recommended_min` is the value of `min.insync.replicas` that the fix suggests.
     let (message, recommended_min) = match (replicas, min_in_sync) {
         _ if broker_count < 2 || replicas == 0 => return None,
         (1, _) => {
@@ -163,10 +164,11 @@ fn check_unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
     })
 }
 
-/// The defaults of Kafka's `max.message.bytes` and the relay's `max_event_size`. This pair gets a note, not a warning.
+/// The defaults of Kafka's `max.message.bytes` and the relay's `max_event_size`, in bytes. Every untuned setup has this mismatch,
+/// so it is reported only as a note (`Level::Ok`).
 const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
 
-/// Checks that the lowest of the topic's size limits admits an event of `max_event_size` bytes.
+/// Checks that the lower of the topic's `max.message.bytes` and `segment.bytes` admits an event of `max_event_size` bytes.
 fn check_size_limits(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
     let settings = SizeSettings::of(&topic.settings);
     let (name, limit) = settings.lowest()?;
@@ -178,6 +180,7 @@ fn check_size_limits(topic: &FoundTopic, max_event_size: usize) -> Option<TopicF
         );
         let severity =
             if (limit, max_event_size) == DEFAULT_SIZES { Level::Ok } else { Level::Warning };
+        // The fix has a `NAME=VALUE` for each limit that is too low, separated by commas.
         let raised_limits =
             raise_limits_argument(&settings.exceeded_by(max_event_size), max_event_size);
         TopicFault { severity, ..setting_warning(message, raised_limits) }

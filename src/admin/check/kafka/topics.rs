@@ -14,6 +14,7 @@ const MAX_LISTED_TOPICS: usize = 10;
 
 /// Returns the findings for unauthorized topics, missing topics and faults, followed by a summary of what was checked.
 pub(super) fn check(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
+    // Each distinct fault is listed once, with all the topics that have it.
     let mut faults: Vec<(TopicFault, Vec<&FoundTopic>)> = Vec::new();
     for topic in &cluster.topics {
         for fault in faults::find(topic, cluster.broker_count, max_event_size) {

@@ -20,6 +20,7 @@ pub(super) enum ResolvedName {
 #[derive(Debug)]
 pub(super) struct OrderingKey<'a> {
     table: &'a TableConfig,
+    /// The roles and columns that make up the key.
     parts: Vec<ResolvedName>,
 }
 
@@ -92,6 +93,7 @@ impl<'a> OrderingKey<'a> {
         if self.table.order_by.is_empty() {
             return format!("${{{}}}", Role::AggregateId.name());
         }
+        // The separator closes one placeholder and opens the next.
         format!("${{{}}}", self.table.order_by.join("}-${"))
     }
 }

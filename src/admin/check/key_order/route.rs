@@ -25,7 +25,7 @@ pub(super) struct TableRoute<'a> {
     pub(super) splitting_column: Option<&'a str>,
     /// The route's conditions on parts of the ordering key, by resolved name.
     key_conditions: BTreeMap<String, &'a MatchConfig>,
-    /// The values that all events of the route share because a condition accepts only one, by resolved name.
+    /// Maps a resolved name to its value, if the route's condition on it accepts a single value, as in `match: {region: eu}`.
     fixed_values: BTreeMap<String, String>,
 }
 
@@ -43,17 +43,19 @@ impl<'a> TableRoute<'a> {
         for condition in &route.matches {
             let resolved = key.resolve(&condition.column);
             let is_key_part = key.determines(&resolved);
+            let matcher = &condition.accepts;
             match resolved {
-                ResolvedName::Fixed(text) if !condition.accepts.accepts(text.as_bytes()) => {
+                // Every row of the table has this value, so the condition rejects either all rows or none.
+                ResolvedName::Fixed(text) if !matcher.accepts(text.as_bytes()) => {
                     return None;
                 }
                 ResolvedName::Fixed(_) => {}
                 ResolvedName::Varying(name) => {
-                    if let Some([text]) = listed_values(&condition.accepts) {
+                    if let Some([text]) = listed_values(matcher) {
                         fixed_values.insert(name.clone(), text.clone());
                     }
                     if is_key_part {
-                        key_conditions.insert(name, &condition.accepts);
+                        key_conditions.insert(name, matcher);
                     } else {
                         splitting_column.get_or_insert(condition.column.as_str());
                     }
@@ -61,6 +63,7 @@ impl<'a> TableRoute<'a> {
             }
         }
 
+        // A Kafka route's topic is filled in below, because rendering it needs the route's fixed values.
         let destination = (route.sink, None);
         let mut route = Self {
             number,
@@ -135,6 +138,7 @@ impl<'a> TableRoute<'a> {
     /// topic compare equal. The result is only for comparison.
     fn canonical_template(&self, key: &OrderingKey<'_>, text: &TemplateText) -> String {
         let rendered = render_template(text, |name, filters| match self.resolve(key, name) {
+            // A placeholder's filters transform its value. Their names are appended, so that different filters compare unequal.
             ResolvedName::Fixed(text) => text + filters,
             ResolvedName::Varying(name) => format!("${{{name}{filters}}}"),
         });
@@ -167,6 +171,7 @@ impl<'a> TableRoute<'a> {
 fn is_implied_by(condition: &MatchConfig, premises: &[&MatchConfig]) -> bool {
     let all_premises_accept =
         |text: &str| premises.iter().all(|premise| premise.accepts(text.as_bytes()));
+    // One premise is enough for the proof: if it lists its values, then every value that all premises accept is in that list.
     premises.iter().any(|premise| match premise {
         MatchConfig::Texts(texts) => {
             let mut common_values = texts.iter().filter(|text| all_premises_accept(text.as_str()));

@@ -21,7 +21,7 @@ fn healthy(name: &str) -> FoundTopic {
         ("unclean.leader.election.enable", "false"),
     ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    // The pair is the partition with the fewest in-sync replicas, and their number.
+    // `in_sync` describes the partition with the fewest in-sync replicas, as `(partition ID, number of in-sync replicas)`.
     FoundTopic { name: name.to_owned(), replication_factor: 3, in_sync: (0, 3), settings }
 }
 
@@ -80,7 +80,8 @@ fn a_healthy_topic_has_no_problems() {
 fn a_topic_limit_below_a_configured_max_event_size_gets_a_warning() {
     // 16 MiB is the default `max_event_size`, which gets no warning together with Kafka's default limit.
     assert_eq!(problems(vec![healthy("a")], BROKER_COUNT, 16 * MIB), NO_PROBLEMS, "both defaults");
-    insta::assert_snapshot!(problems(vec![healthy("a"), healthy("b")], 3, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
+    // The suggested limit of 9438208 bytes is 8 MiB, plus a margin of one eighth and 1 KiB.
+    insta::assert_snapshot!(problems(vec![healthy("a"), healthy("b")], BROKER_COUNT, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
 }
 
 #[test]
