@@ -54,13 +54,14 @@ pub(super) async fn check(
     let mut topology = match Box::pin(read_topology).await {
         Ok(topology) => topology,
         Err(failure) => {
+            // The warning reads "bindings and queues are not checked".
             let what = "bindings and queues are";
             findings.push(Finding::not_checked(&sink.subject, what, &failure));
             return findings;
         }
     };
 
-    // What `run` would declare counts as existing.
+    // With `create`, `pgoutbox run` declares missing exchanges, queues and bindings, so they are checked as if they existed.
     if let Some(creation) = &rabbitmq.create {
         topology.add_planned_objects(creation, &destinations);
     }
@@ -93,7 +94,8 @@ fn optional_destinations(sink: &CheckedSink<'_>) -> BTreeSet<(String, String)> {
         required.extend(route.dead_letter().and_then(literal_destination));
     }
 
-    // `sink.optional_destinations` has the sampled destinations to which only routes with `unroutable: drop` lead.
+    // The loop above covers only literal destinations, so the sampled ones are added here. The caller has classified them:
+    // the field `sink.optional_destinations` lists those that need no queue, and all others need one.
     let required_by_rows = sink
         .sampled_destinations
         .iter()

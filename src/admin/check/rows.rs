@@ -38,7 +38,8 @@ const MAX_RECENT_TABLES: usize = 10;
 
 pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
     let mut sample = RowSample::default();
-    // The columns are needed only to refine the warnings about routes that split an ordering key.
+    // The tables' columns are needed only to refine the warnings about routes that split an ordering key. So the routes are
+    // first checked without any columns, and the columns are read only if that gives a warning.
     let known_shapes = &[];
     let has_order_warnings = !split_key_warnings(&config.to_generic(), known_shapes).is_empty();
     if has_order_warnings {
@@ -67,7 +68,8 @@ async fn read_recent_rows(
     let mut events = Vec::new();
     for table in tables.iter().take(MAX_RECENT_TABLES) {
         let read = async |order_by: String| {
-            // A page needs a distinct sort key for each row. It is random, because numbering the rows would sort the table.
+            // `PageQuery` reads a batch of rows within a byte limit, and needs a distinct number for each row. A random number
+            // below 10^15 is practically unique, whereas numbering the rows in order would sort the whole table.
             let sort_key = "(random() * 1e15)::bigint";
             let row_identity = None;
             let rows = format!(
@@ -80,13 +82,15 @@ async fn read_recent_rows(
                 max_event_bytes: source.limits.max_event_size,
             };
             let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
-            // A sample need not detect a server restart.
+            // Given the identity of the running server, the read would fail after a restart. A sample does not need that check.
             let server_run = None;
             PageQuery { statement_limits, ..PageQuery::new(rows) }
                 .read(session, table, server_run, limits)
                 .await
         };
 
+        // The newest rows are found by the column that numbers the inserts, or else by the creation time. Without either,
+        // the age of the writing transaction is used, negated so that the youngest has the highest value.
         let column = table.order_sql().or_else(|| table.created_at_sql());
         let newest_first = format!("ORDER BY {} DESC", column.as_deref().unwrap_or("-age(xmin)"));
         let page = match read(newest_first).await {
@@ -109,6 +113,7 @@ async fn read_shapes(
     let additional_oids = Vec::new();
     let catalog = Catalog::read(session, &config.source, additional_oids).await?;
     for table in &tables {
+        // The lenient constructor accepts a table that has no column for a required role.
         shapes.push(Shape::resolve_lenient(table, catalog.declared_columns(table)));
     }
     Ok(shapes)
@@ -135,7 +140,8 @@ async fn sample_destinations(
     Ok(destinations)
 }
 
-/// Routes one stand-in event for each distinct combination of the values that decide the destination.
+/// Routes one dummy event for each distinct combination of the column values that decide the destination, and returns the
+/// deliverable events. `limit_clause` limits how many rows of `table` are scanned.
 async fn route_rows(
     session: &SqlSession,
     router: &mut Router,

@@ -21,6 +21,7 @@ pub(super) async fn check(
     config: &Config,
     recent: Option<Result<Vec<OutboxEvent>, Failure>>,
 ) -> Vec<Finding> {
+    // Loading stores the schemas in the routes, so it needs a copy of the configuration.
     let mut config = config.clone();
     let mut findings: Vec<_> =
         match Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await {

@@ -76,6 +76,7 @@ pub(super) fn check(
             )
         }
     };
+    // The summary is omitted if no destination reaches a queue, because the findings above then cover all of them.
     if destinations.is_empty() || routed_count > 0 {
         findings.push(Finding::ok(subject, message));
     }
@@ -182,7 +183,8 @@ mod tests {
     fn lines(topology: &Topology, destinations: &[(&str, &str)]) -> Vec<String> {
         let destinations =
             destinations.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));
-        let findings = check("sink `tasks`", topology, &destinations.collect(), &BTreeSet::new());
+        let optional = BTreeSet::new();
+        let findings = check("sink `tasks`", topology, &destinations.collect(), &optional);
         findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect()
     }
 
@@ -232,6 +234,7 @@ mod tests {
         let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
         let destinations: Vec<(&str, &str)> = keys.iter().map(|key| ("a", key.as_str())).collect();
         let lines = lines(&topology, &destinations);
+        // All 100 routing keys are unbound. The first 20 are listed, and one more line counts the other 80.
         assert_eq!(lines.len(), MAX_LISTED + 1);
         assert_eq!(lines[MAX_LISTED], "error and 80 more routing keys like these");
     }

@@ -36,6 +36,7 @@ struct Overview {
     rabbitmq_version: String,
 }
 
+/// The response of the health check for alarms.
 #[derive(Deserialize)]
 struct AlarmCheck {
     alarms: Vec<ResourceAlarm>,
@@ -52,7 +53,8 @@ pub(super) struct ResourceAlarm {
 ///
 /// # Errors
 ///
-/// The failure is fixable if the API denies access, does not find the virtual host, or returns an unexpected body. It is
+/// The failure is *fixable*, meaning that an operator must act,
+/// if the API denies access, does not find the virtual host, or returns an unexpected body. It is
 /// transient if the API is unavailable.
 pub(super) async fn read_topology(
     api: &ManagementApi<'_>,

@@ -78,8 +78,9 @@ const MESSAGES_EXPIRE: LossRisk = loss_risk(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
-/// After a leader change, the broker's channel resends unconfirmed messages with its own sequence numbers, so the stream
-/// takes later messages for duplicates (rabbitmq-server pull request 12236).
+/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream discards duplicates by their sequence numbers.
+/// After a leader change, the broker resends unconfirmed messages with the channel's numbers, which also count the messages to
+/// other queues. Later messages then have lower numbers, so the stream discards them as duplicates.
 const STREAM_LEADER_CHANGE: LossRisk = loss_risk(
     "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
@@ -161,6 +162,7 @@ impl Queue {
     /// Returns how often a message can be redelivered before it is dropped, or `None` if that is unlimited.
     fn delivery_limit(&self) -> Option<i64> {
         match (self.default_delivery_limit, self.configured_delivery_limits().min()) {
+            // Without a configured limit, the default applies. Otherwise the default only shows the version: it is `None` before 4.0.
             (default, None) => default,
             // Before RabbitMQ 4.0, a negative limit acts like 0.
             (None, Some(limit)) => Some(limit.max(0)),
@@ -291,7 +293,7 @@ mod tests {
             let loss = losses.into_iter().next()?;
             loss.message.split_whitespace().find_map(|word| word.parse::<i64>().ok())
         };
-        // This has both keys, so that it serves as the arguments or as the policy.
+        // This object has both spellings of the setting, so that it can serve as the queue's arguments or as its policy.
         let limit_of = |limit: i64| json!({"delivery-limit": limit, "x-delivery-limit": limit});
         let none = || json!({});
 
@@ -303,6 +305,7 @@ mod tests {
         assert_eq!(reported_limit("4.0.5", none(), json!({"dead-letter-exchange": "dlx"})), None);
         assert_eq!(reported_limit("3.10.8", none(), none()), None);
         assert_eq!(reported_limit("3.10.8", limit_of(5), none()), Some(5));
+        // Before 4.0, a negative limit acts like 0, so a message is dropped as soon as a consumer returns it to the queue.
         assert_eq!(reported_limit("3.10.8", limit_of(-1), none()), Some(0), "at the first return");
     }
 
