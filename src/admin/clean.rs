@@ -99,6 +99,7 @@ impl CleanPlan<'_> {
         for (table, retention) in tables {
             let described =
                 CleanedTable::describe(session, &config.source, table, retention).await?;
+            // There is no description if the table does not exist. The error could suggest a new name, but none is known here.
             let renamed_to = None;
             let table = described.ok_or_else(|| {
                 publication::missing_table_failure(&TableName::from(table), renamed_to)

@@ -26,6 +26,7 @@ pub(super) fn admin_settings(
 ) -> Result<Settings, Failure> {
     let admin = match url {
         Some(url) => Settings {
+            // The administrator may connect through a connection pooler if the relay may.
             may_be_pooled: settings.may_be_pooled,
             // The URL has to bring its own password, so none is passed separately.
             ..Settings::parse(url.expose(), None)?
@@ -88,7 +89,8 @@ async fn is_same_server(first: &SqlSession, second: &SqlSession) -> Result<bool,
     Ok(first_start == second_start)
 }
 
-/// Connects to the primary, even if it can no longer serve a relay. Fails on a standby.
+/// Connects to the primary, and fails on a standby. Other problems that would keep a relay from starting, such as the wrong
+/// `wal_level`, are ignored.
 pub(super) async fn open_primary(
     config: &Config<PostgresConfig>,
     settings: &Settings,

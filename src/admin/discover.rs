@@ -33,7 +33,7 @@ impl Catalog {
     pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
         let polling_check = check_server(&session, settings, SourceMode::Table).await?;
-        // Only a standby is a transient problem, because it may be promoted.
+        // The only problem that `check_server` classifies as transient is that the server is a standby, which may yet be promoted.
         let is_standby = polling_check.class == FailureClass::Transient;
         if polling_check.severity == Level::Error && !(is_standby && accepts_standby) {
             return Err(polling_check.to_failure());
@@ -77,7 +77,7 @@ impl Catalog {
         discovery::tables_named(&self.session, table).await
     }
 
-    /// Finds an existing publication through which `table` can be read without changes.
+    /// Finds an existing publication that the relay could use for `table` without altering that publication.
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
         discovery::reusable_publication(&self.session, table).await
     }

@@ -2,6 +2,10 @@
 //!
 //! [`plan`] changes nothing. It finds the relays to remove (one, or all shards of a set), the steps, and any reason to
 //! refuse. [`apply`] then runs the steps.
+//!
+//! A set's name is its slot name without a shard's suffix, and an unsharded relay counts as a set of one. `pgoutbox reshard` changes
+//! the number of shards. Before its handover, the new shards are *pending*. Afterwards, the old shards are *replaced*, but their slots
+//! and publications may still exist. A drop removes the current, the pending and the replaced shards.
 
 mod trial;
 
@@ -53,7 +57,7 @@ impl DropPlan {
     /// Fails if the slot is in use or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        // The refusal's fix is worded so that the forced command completes it.
+        // The refusal's fix ends with the words that introduce a command, so the same `drop` with `--force` is appended to it.
         let fix = failure.known_fix().unwrap_or_default();
         let fix = format!("{fix} `{}`", self.options.command_line(&["--force"]));
         Err(failure.fix(fix))
@@ -88,12 +92,13 @@ async fn plan_with_session(
     let mut relays = find_relays_to_drop(&session, source, requested_slot, &members).await?;
     if options.trial.is_some() {
         for relay in &mut relays {
+            // A slot or publication is dropped only if the trial itself created it.
             relay.limit_to_trial_objects();
         }
     }
 
-    // The steps mention the privileges that the relay's role keeps. That role is known only for the configured relay, and
-    // `run --url`, which has no file, grants nothing.
+    // The plan tells the user which privileges the relay's database role keeps after the drop. That role is known only when
+    // the configured relay is dropped. A trial has no configuration file, and was granted no privileges.
     let is_configured_relay = set == source.sharding.set_name.as_deref() && config.file.is_some();
     let role = is_configured_relay.then_some(settings.user.as_str());
     let steps = teardown::plan_steps(&session, set, &relays, role).await?;
@@ -142,8 +147,8 @@ async fn running_poller_warnings(session: &SqlSession, relays: &[DropTarget]) ->
     warnings
 }
 
-/// Warns of the keys that a stopped or unfinished resend leaves on an old event. State that is unreadable, or predates
-/// resends, is ignored so that it does not prevent the drop.
+/// Warns of incomplete keys, for which a stopped or unfinished resend has sent an old event but not yet the newest one. Stored state
+/// that is unreadable, or was written by a release without resends, is ignored so that it does not prevent the drop.
 async fn incomplete_key_warnings(
     session: &SqlSession,
     set: Option<&str>,
@@ -160,7 +165,8 @@ async fn incomplete_key_warnings(
         entries.iter().map(|entry| format!("{} may end with an old event", entry.describe())),
     );
     for slot in relays.iter().filter_map(|it| it.name.as_deref()) {
-        // A resend matters if it is in the middle of some keys. `--only` never promises that a key ends on its newest event.
+        // An unfinished (open) resend gets a warning if it has sent only part of a key's events. The exception is
+        // `resend --only`, which sends just the selected events, and so never promises that a key ends on its newest event.
         if let Ok(Some(job)) = resend_job::read(session, slot).await
             && job.is_open()
             && !job.only
@@ -199,6 +205,7 @@ async fn find_relays_to_drop(
     let sharded_set =
         if is_sharded { requested_slot.or(source.sharding.set_name.as_deref()) } else { None };
     let Some(set) = sharded_set else {
+        // No set of several shards has this name, so there is a single relay. It may still be one shard of a set with another name.
         let source =
             if is_configured { source.for_shard(Shard::UNSHARDED) } else { source.clone() };
         let relay = DropTarget::find(session, &source, requested_slot).await?;
@@ -216,7 +223,9 @@ async fn find_relays_to_drop(
         let name = shard.name_in(set);
         let mut shard_source = source.for_shard(shard);
         let has_state = members.get(shard).is_some();
-        // A shard of another set is described by its stored state. Without that, its objects are assumed to have its name.
+        // For a set other than the configured one, the configuration does not describe the shard. `DropTarget::find` reads a
+        // relay's stored state instead whenever its slot differs from that in `shard_source`, so the configuration is passed unchanged.
+        // If the shard has no stored state, its slot and its publication are assumed to have the shard's name.
         if !is_configured && has_state {
             shard_source = source.clone();
         } else if !is_configured {
@@ -224,9 +233,12 @@ async fn find_relays_to_drop(
             shard_source.publication = name.clone();
         }
 
-        // Requesting a slot by name claims it. An unsharded relay that polled owns none, even if a slot has its name.
-        let owns_slot = shard.count > 1
-            || members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
+        // Passing a slot name to `DropTarget::find` authorizes dropping that slot, even if the relay did not create it. The name
+        // is therefore withheld for a configured, unsharded relay, unless a reshard has recorded that it had a slot. If that relay
+        // polled, a slot with its name belongs to another client.
+        let replaced_unsharded_relay_had_slot =
+            members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
+        let owns_slot = shard.count > 1 || replaced_unsharded_relay_had_slot;
         let slot = (owns_slot || !is_configured).then_some(name.as_str());
         relays.push(DropTarget::find(session, &shard_source, slot).await?);
     }
@@ -256,7 +268,8 @@ impl DropOptions {
         })
     }
 
-    /// Returns the command line that repeats this `drop` with `extra_args`, for a fix.
+    /// Returns the command line that repeats this `drop` with `extra_args`, for a fix. `ADMIN` is a placeholder for the
+    /// administrator's URL, which may contain a password.
     fn command_line(&self, extra_args: &[&str]) -> String {
         let mut words = Vec::from_iter(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
         if self.url.is_some() {

@@ -84,6 +84,7 @@ fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigE
     // The choice of the slot depends on whether Debezium must keep capturing other tables.
     let slot = Slot::of(connector, &tables.others);
 
+    // Only Debezium Server has a `sink.type`. Without one, the connector runs in Kafka Connect, and so writes to Kafka.
     let (is_kafka, sink) = match connector.get("sink.type") {
         None => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "kafka" => (true, kafka::sink(connector)?),

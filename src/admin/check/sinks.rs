@@ -37,7 +37,8 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     }
     findings.extend(super::schemas::check(config, sample.recent).await);
 
-    // Both lists hold `(sink index, destination)`. A destination is optional if all its routes have `unroutable: drop`.
+    // Both lists hold `(sink index, destination)`. A destination is *optional* if it needs no RabbitMQ queue, because all its
+    // routes have `unroutable: drop`.
     let mut required = Vec::new();
     let mut optional = Vec::new();
     for (index, destination) in sample.destinations {
@@ -49,6 +50,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     let sampled = [required, optional.clone()].concat();
     // A fixable failure, such as a missing table or privilege, is already reported by the checks of the source.
     if let Some(failure) = sample.failure.filter(|it| it.class() != FailureClass::Fixable) {
+        // The warning reads "destinations of existing rows are not checked".
         findings.push(Finding::not_checked(
             "routes",
             "destinations of existing rows are",
@@ -78,7 +80,8 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
                 findings.extend(rabbitmq::check(&checked_sink, broker, probe_result).await);
             }
             SinkConfig::Kafka(broker) => {
-                findings.extend(kafka::check(&checked_sink, broker, probe_result.is_some()).await?);
+                let sink_started = probe_result.is_some();
+                findings.extend(kafka::check(&checked_sink, broker, sink_started).await?);
             }
             // The other sinks have no checks beyond their probe.
             _ => {}
@@ -132,6 +135,7 @@ fn probe_detail_findings(subject: &str, details: &ProbeDetails) -> Vec<Finding> 
 /// Reports whether the sink could connect, and lists the destinations that its routes name literally.
 fn connection_finding(SinkProbe { sink, outcome }: SinkProbe) -> Finding {
     let subject = format!("sink `{sink}`");
+    // `kind` is the sink's word for a destination, such as "topic".
     match outcome {
         Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {
             Finding::ok(subject, format!("connected; {kind}s depend on the events"))

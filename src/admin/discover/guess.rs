@@ -2,6 +2,8 @@
 //!
 //! A guess is only ever written out as explicit settings, so it cannot change what a configuration file means. It
 //! includes neither a status column nor retention.
+//!
+//! Names are compared in their *normalized* form, which is lowercase and without underscores.
 
 use super::frameworks::{FRAMEWORKS, Framework};
 use crate::outbox::Role;
@@ -26,6 +28,7 @@ impl Guess {
     /// Guesses the mapping of `table`. Returns `None` if no column looks like an ID, or none like a payload.
     pub fn of(table: &FoundOutbox) -> Option<Self> {
         let framework = FRAMEWORKS.iter().find(|it| is_table_of(it, table));
+        // A role gets the framework's column if there is one. Otherwise, a default name is preferred to another usual name.
         let column = |role: Role| {
             let framework_roles = framework.map(|framework| framework.roles).unwrap_or_default();
             let found = match framework_roles.iter().find(|(known_role, _)| *known_role == role) {
@@ -86,6 +89,8 @@ pub(super) fn likeliest_outboxes(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
 /// Returns the column names by which the catalog is searched for candidates. Every table that [`likeliest_outboxes`] can
 /// choose has one of them, or has "outbox" in its name.
 pub(super) fn candidate_columns() -> Vec<&'static str> {
+    // A framework's table has all of its identifying columns, so searching for the first is enough. `aggregateid` finds
+    // the tables with the standard columns.
     let of_frameworks = FRAMEWORKS.iter().filter_map(|it| it.identifying_columns.first().copied());
     of_frameworks.chain(["aggregateid"]).collect()
 }
@@ -162,7 +167,9 @@ mod tests {
         let standard = table("events", "id aggregatetype aggregateid payload");
         let camel = table("Events", "Id AggregateType aggregateId Payload");
         let named = table("OutboxMessages", "Id Type Content");
+        // This table has "outbox" in its name, but is not mappable, because it has no ID or payload column.
         let state = table("OutboxState", "OutboxId LockId");
+        // This table has the columns of the CAP framework's outbox, but not its name, `published`.
         let other = table("received", "Id Name Content Retries StatusName");
         assert_eq!(chosen(&[&camel, &standard, &named]), ["events"]);
         assert_eq!(chosen(&[&camel, &named, &state, &other]), ["Events", "OutboxMessages"]);
@@ -171,6 +178,7 @@ mod tests {
 
     #[test]
     fn a_column_with_a_default_name_keeps_its_role() {
+        // Each role has two candidates, of which `id`, `type` and `payload` are exact default names.
         let guess = Guess::of(&table("outbox", "Id id EventType type body payload")).unwrap();
         let columns: Vec<_> = guess.roles.iter().map(|(_, column)| column).collect();
         assert_eq!(columns, ["id", "type", "payload"]);
@@ -181,6 +189,7 @@ mod tests {
         let topic = |name, columns| Guess::of(&table(name, columns)).unwrap().topic;
         assert_eq!(topic("outbox", "id Topic_Name aggregate_type body"), "${Topic_Name}");
         assert_eq!(topic("outbox", "id AggregateType body"), "outbox.event.${aggregate_type}");
+        // Each character of the table's name that is not a letter or a digit becomes an underscore.
         assert_eq!(topic("a ${b}", "id body"), "outbox.event.a___b_");
     }
 }

@@ -1,12 +1,13 @@
 //! Implements `pgoutbox drop --trial`, which removes what `run --url` created, without a configuration file.
 //!
-//! A trial and a production relay can both be called `pgoutbox`, and the command may be pasted long
-//! after the trial. So this form removes only state that is known to be a trial's.
+//! A user may run this command long after the trial, when a production relay has taken the same name, such as `pgoutbox`.
+//! It therefore removes only a relay that is known to be a trial. The *deployment* in a relay's stored state records whether it is
+//! a trial, has a configuration file, or is of unknown origin.
 
 use super::{DropOptions, DropPlan, TrialDrop, connection};
 use crate::admin::trial::describe_relay;
 use crate::config::{Config, PostgresConfig, Secret, Shard};
-use crate::postgres::client::Settings;
+use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::slot;
 use crate::postgres::setup::teardown::DropTarget;
 use crate::postgres::store::state::{Deployment, DeploymentKind, Source};
@@ -24,12 +25,14 @@ pub async fn plan_trial(
     let mut config = default_config(url)?;
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(&config)? };
     let session = connection::open_primary(&config, &settings, "pgoutbox drop").await?;
-    // If a trial has only printed its events, no consumer waits for those that it has not read.
+    // `only_prints` is set below if the trial printed its events instead of sending them. Undelivered events then do not
+    // prevent the drop, because no consumer waits for them.
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
         // Describe the relay without a slot name, and plan only the step for its publication.
-        let mut slotless_trial = DropTarget::find(&session, &config.source, None).await?;
+        let requested_slot = None;
+        let mut slotless_trial = DropTarget::find(&session, &config.source, requested_slot).await?;
         slotless_trial.limit_to_trial_objects();
         let steps = Vec::from_iter(slotless_trial.publication_step(&session).await?);
         let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };
@@ -54,12 +57,9 @@ pub async fn plan_trial(
             return Err(failure.fix("connect as the role that ran the trial, or as a superuser"));
         }
         // There is neither state nor a slot in this database. A trial that failed early may still have created the
-        // publication and the schema. Making `name` the configured relay lets the plan find the default publication.
-        NamedRelay::Absent
-            if slot::describe(&session, &name)
-                .await?
-                .is_none_or(|found_slot| !found_slot.is_here) =>
-        {
+        // publication and the schema. Without stored state, the plan knows a relay's publication only from the configuration.
+        // So the configuration is changed to describe an unsharded relay with the slot `name`.
+        NamedRelay::Absent if !has_slot_in_this_database(&session, &name).await? => {
             config.source.sharding.set_name = Some(name.clone());
             config.source = config.source.for_shard(Shard::UNSHARDED);
         }
@@ -69,6 +69,10 @@ pub async fn plan_trial(
 
     let options = DropOptions { url: None, slot: Some(name), force, trial: Some(trial) };
     super::plan_with_session(session, &config, options).await
+}
+
+async fn has_slot_in_this_database(session: &SqlSession, name: &str) -> Result<bool, Failure> {
+    Ok(slot::describe(session, name).await?.is_some_and(|found_slot| found_slot.is_here))
 }
 
 /// Builds a configuration that sets nothing but the database's URL.

@@ -5,6 +5,8 @@
 //! recorded in the connector, for the import's summary.
 //!
 //! [`EventRouter`] has the options of Debezium's outbox transformation. [`Mapping`] and [`Node`] are the YAML to write.
+//! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the
+//! result refers to the environment variable `variable` instead.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, encoding};
@@ -29,7 +31,10 @@ pub(super) fn avro_settings(
 
     // If both parts use Avro, the value's registry and framing apply to both.
     let mut avro = converters.last()?.shared_settings();
-    if converters.iter().any(|converter| render(&converter.shared_settings()) != render(&avro)) {
+    // The settings are compared as rendered YAML.
+    let key_and_value_differ =
+        converters.iter().any(|converter| render(&converter.shared_settings()) != render(&avro));
+    if key_and_value_differ {
         connector.record_difference(DifferenceKind::Partitioning, "The key uses the value's registry and framing, which can move keys to other partitions.".to_owned());
     }
 
@@ -102,11 +107,11 @@ impl AvroConverter<'_> {
             base_url.map_or_else(|| url.to_owned(), |base| format!("{base}/apis/registry/v2"));
         let mut settings = Mapping::of("registry", self.registry_setting(&api_url));
         if let Some(group) = self.apicurio_option("artifact.group-id") {
-            // The named environment variable replaces a value with a reference that pgoutbox cannot resolve.
             settings.set("group", reference::translate_value(&group.value, "SCHEMA_GROUP").text);
         }
 
-        // By default, Apicurio 2 sends the global ID in headers, and Apicurio 3 a 4-byte content ID before the data.
+        // Apicurio has two IDs for a schema: the global ID of its version, and the ID of its content. By default, Apicurio 2 sends
+        // the global ID in headers. Apicurio 3 sends the content ID in 4 bytes before the data, which is Confluent's framing.
         let has_headers = self.apicurio_option("headers.enabled").map_or(!is_v3, Setting::is_true);
         let has_4_byte_id = self.apicurio_option("as-confluent").is_some_and(Setting::is_true)
             || self.apicurio_option("id-handler").map_or(is_v3, |it| it.value.contains("4Byte"));
@@ -131,6 +136,7 @@ impl AvroConverter<'_> {
                 "Avro is sent in its binary encoding, not in JSON.".to_owned(),
             );
         }
+        // Only Debezium Server has a `sink.type`.
         if has_headers && self.connector.get("sink.type").is_some() {
             self.connector.record_encoding_assumption("Check `avro.framing` against a record: Debezium Server may not send Apicurio's headers.".to_owned());
         }
@@ -190,11 +196,12 @@ impl AvroConverter<'_> {
             subject.set("subject", reference::translate_value(&artifact.value, &variable).text);
         } else if !is_by_topic || !self.is_kafka || self.converter_option("use.schema.id").is_some()
         {
+            // The subject cannot be derived from a Kafka topic's name, so the user must supply it.
             self.connector.record_encoding_assumption(format!("Assumed that every {} has the subject in `{variable}`. Write one route per subject otherwise.", self.part));
             subject.set("subject", format!("${{env:{variable}}}"));
         } else if self.part == "key" || !router.value_is_struct() {
-            // A key or a plain payload column has the same schema in every topic, but Apicurio's converter registers it only
-            // for the first one. With `shared`, a topic without a subject uses the schema of the others.
+            // A key has the same schema in every topic, and so does a value that is just the payload column. Apicurio's converter
+            // registers such a schema only for the first topic. With `shared`, a topic without a subject uses the other topics' schema.
             subject.set("shared", "true");
         }
 
@@ -205,7 +212,9 @@ impl AvroConverter<'_> {
             .apicurio_option("artifact.version")
             .map(|it| &*it.value)
             .filter(|it| it.parse::<std::num::NonZeroU32>().is_ok());
-        subject.set("version", version.unwrap_or(if self.part == "key" { "1" } else { "latest" }));
+        // A key's version is fixed, because a new schema ID could change the key's bytes, and with them its partition.
+        let default_version = if self.part == "key" { "1" } else { "latest" };
+        subject.set("version", version.unwrap_or(default_version));
         subject
     }
 }

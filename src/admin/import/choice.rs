@@ -69,7 +69,8 @@ pub(super) fn choose_worker(
         all.retain(|worker| worker.name.is_none() || worker.name.as_deref() == cluster);
     }
 
-    // Workers of one cluster differ in their addresses, which no connector inherits.
+    // Only the options that a connector inherits are compared, because the workers of one cluster differ in others, such as
+    // their addresses.
     let inherited = |worker: &Worker| {
         let mut options = Options::default();
         worker.copy_inherited_options_to(&mut options);
@@ -95,6 +96,7 @@ fn deduplicate(all: Vec<Candidate>) -> Vec<Candidate> {
     let mut names_by_options: HashMap<_, Vec<Option<&str>>> = HashMap::new();
     let mut kept_indices = Vec::new();
     for (index, candidate) in order {
+        // The comparison key consists of all options except the connector's name.
         let kept_names = names_by_options.entry(candidate.options.comparison_key()).or_default();
         let has_new_name = name(candidate).is_some() && !kept_names.contains(&name(candidate));
         if kept_names.is_empty() || has_new_name {
@@ -154,6 +156,8 @@ fn no_connector_error(contents: &FileContents, text: &str) -> ConfigError {
     let is_commented = mentions.peek().is_some()
         && mentions.all(|line| line.trim_start().starts_with(['#', ';', '!']));
 
+    // Kafka Connect's REST API has `error_code` in an error and `worker_id` in a status, and lists connectors as `["name", …]`.
+    // `server_environments` are Debezium Server's environment variables that were found without a connector class.
     let cause = if text.trim().is_empty() {
         "the input is empty".to_owned()
     } else if text.contains("\"error_code\"") {

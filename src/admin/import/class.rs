@@ -12,7 +12,8 @@ const CONNECTOR: &str = "io.debezium.connector.postgresql.PostgresConnector";
 const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
 const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
 
-/// Transforms have no suffix, such as `Converter`, that an alias may omit.
+/// The `suffix` argument of [`is_alias`] for a transform. An alias may shorten `JsonConverter` to `Json`, but the class names of
+/// transforms have no such common ending.
 const NO_SUFFIX: &str = "";
 
 const CONFLUENT_CLOUD_CONNECTORS: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
@@ -105,10 +106,11 @@ pub(super) fn expand_aliases(options: &mut Options) {
 
 /// Adds the options of Debezium that a Confluent Cloud connector implies.
 pub(super) fn add_cloud_options(options: &mut Options) {
-    // An option that is flagged as read is not reported as unused.
+    // Returns an option's value and flags the option as read, so that the import does not report it as unused.
     let read = |options: &Options, name: &str| {
         options.find(name).inspect(|it| it.is_read.set(true)).map(|it| it.value.clone())
     };
+    // Each format option selects a converter, unless the connector names one itself. An unknown format is kept as a class name.
     for (format, name) in
         [("output.key.format", "key.converter"), ("output.data.format", "value.converter")]
     {
