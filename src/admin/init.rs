@@ -1,7 +1,7 @@
 //! Implements `pgoutbox init`, which creates what a relay needs in its database, or returns the SQL that does so.
 //!
 //! The publication is created before the slot, because PostgreSQL cannot decode the changes that predate a publication.
-//! The relay's stored state records the slot only once that exists. Existing objects are kept, so a second `init` changes
+//! The command records the slot in the stored state only after creating it. Existing objects are kept, so a second `init` changes
 //! nothing.
 
 mod database;
@@ -36,7 +36,7 @@ pub struct InitOptions {
     pub prune: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
-    /// Whether to backfill existing rows; `None` leaves the decision to the observer.
+    /// Whether to send the rows that the tables already have. `None` leaves the decision to [`InitObserver::confirm_backfill`].
     pub backfill: Option<bool>,
     /// SQL condition that selects the rows to backfill.
     pub existing_where: Option<String>,
@@ -144,6 +144,7 @@ fn with_privilege_fix(
     if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) || failure.known_fix().is_some() {
         return failure;
     }
+    // A trial has no configuration file, so the fix cannot suggest a separate `init` command.
     if config.file.is_none() {
         return failure.fix(
             "run the command once with an administrator's `--url` to create the required objects",
@@ -154,6 +155,7 @@ fn with_privilege_fix(
         (true, false) => &["--create-table"],
         _ => &[],
     };
+    // `INIT` is displayed as the command line of `pgoutbox init`.
     failure.fix(match options.url {
         None => format!(
             "connect as an administrator with `{}` or print the SQL for one to run: `{}`",

@@ -2,6 +2,9 @@
 //!
 //! Debezium matches the regular expression against the *routing column*, which pgoutbox treats as the aggregate type. The
 //! replacement refers to the capture groups in Java's syntax. A RegexRouter transform can then rename the result.
+//!
+//! A placeholder that names no capture group may be a *variable*, such as `${STAGE}`, which the deployment substitutes.
+//! `translate_reference` converts a variable to pgoutbox's syntax, such as `${env:STAGE}`, or returns `None` if it cannot.
 
 use super::event_router::EventRouter;
 use super::reference;
@@ -32,6 +35,7 @@ enum ReplacementPart {
     Placeholder(String),
 }
 
+/// Returns the route's topic that gives the same names as `router`. Fails if the regular expression or its replacement is invalid.
 pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigError> {
     let regex = router.get("route.topic.regex");
     let replacement = router.get("route.topic.replacement");
@@ -45,6 +49,7 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigErr
         None => vec!["0".to_owned(), "1".to_owned(), "routedByValue".to_owned()],
     };
     let is_group = |name: &String| groups.contains(name);
+    // This is the placeholder for the routing column, such as `${aggregate_type}`.
     let aggregate_type_template = router.role_template(Role::AggregateType);
 
     // Each placeholder must be a capture group or a variable.
@@ -57,6 +62,7 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigErr
             return Err(setting.unknown_name_error("group", name, &known));
         }
     }
+    // `{{` starts an expression that a tool such as Helm has yet to render, so the actual replacement is unknown.
     if let Some(setting) = replacement.filter(|setting| setting.value.contains("{{")) {
         let problem = format!("is a template: pass its value with `--set {}=VALUE`", setting.name);
         return Err(setting.invalid(&problem));
@@ -65,7 +71,8 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigErr
     let includes_aggregate_type = parts
         .iter()
         .any(|part| matches!(part, ReplacementPart::Placeholder(name) if is_group(name)));
-    let name = match regex.filter(|setting| !captures_whole_value(&setting.value)) {
+    let nontrivial_regex = regex.filter(|setting| !captures_whole_value(&setting.value));
+    let name = match nontrivial_regex {
         // Every group holds the whole aggregate type, so the route needs no regular expression.
         None => render_replacement(&parts, &groups, &|_| aggregate_type_template.clone()),
         Some(setting) => {
@@ -139,6 +146,7 @@ fn captures_whole_value(regex: &str) -> bool {
 
 /// Returns the numbers and the names of the capture groups, or the reason why `regex` is invalid.
 fn capture_groups(regex: &str) -> Result<Vec<String>, String> {
+    // `compile_regex` returns the expression with and without anchors. Both forms have the same groups.
     let [_anchored, regex] = compile_regex(regex)?;
     let names = regex.capture_names().flatten().map(str::to_owned);
     Ok((0..regex.captures_len()).map(|number| number.to_string()).chain(names).collect())
@@ -154,15 +162,15 @@ fn parse_replacement(replacement: &str) -> Vec<ReplacementPart> {
         let (before, from_dollar) = rest.split_at(at);
         text.push_str(before.trim_end_matches('\\'));
         let after = from_dollar.trim_start_matches('$');
-        // One digit is a group; a bare name is a variable of envsubst or Compose.
-        let length = match after.starts_with(|c: char| c.is_ascii_digit()) {
+        // Without braces, a placeholder is either a one-digit group number, or a variable such as `$NAME` for envsubst or Compose.
+        let unbraced_length = match after.starts_with(|c: char| c.is_ascii_digit()) {
             true => 1,
             false => {
                 after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(after.len())
             }
         };
         let braced = after.strip_prefix('{').and_then(|inner| inner.split_once('}'));
-        let (group, tail) = braced.unwrap_or_else(|| after.split_at(length));
+        let (group, tail) = braced.unwrap_or_else(|| after.split_at(unbraced_length));
         if !group.is_empty() {
             parts.extend([
                 ReplacementPart::Text(std::mem::take(&mut text)),

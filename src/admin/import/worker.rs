@@ -1,7 +1,8 @@
 //! Reads a Kafka Connect worker's settings for `pgoutbox import`, and applies those that a connector inherits: the
 //! converters and the producer's properties.
 //!
-//! A *setting* is one option with its value. An *implied* setting is not in the imported file, and is never reported as unused.
+//! A *setting* is one option with its value. The import's summary reports every setting that the import has not read as unused.
+//! An *implied* setting is not in the imported file, and is never reported. `set_default` adds a setting unless its option is set.
 
 use super::options::{Options, Setting};
 use crate::config::{ConfigError, Scalar, Tree};
@@ -48,7 +49,8 @@ impl Worker {
         image: Option<&str>,
     ) -> Result<Option<Self>, ConfigError> {
         let has = |name: &str| entries.iter().any(|entry| entry.path == name);
-        if IDENTIFYING_OPTIONS.into_iter().any(has) {
+        let is_properties_file = IDENTIFYING_OPTIONS.into_iter().any(has);
+        if is_properties_file {
             let options = Options::of(entries.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
             return Ok(Some(Self { options, ..Self::default() }));
         }
@@ -160,12 +162,13 @@ impl Worker {
         // A connector that names a converter class inherits none of that converter's options.
         let inherited_converters: Vec<&str> =
             CONVERTER_OPTIONS.into_iter().filter(|name| !connector_sets(name)).collect();
-        // The worker's own login is for its internal topics, but is valid for the same cluster.
+        // The worker's top-level security options are meant for its internal topics. They also work for the connector's producer,
+        // unless the producer has other brokers or its own security protocol.
         let shares_login = !connector_sets("producer.override.bootstrap.servers")
             && !connector_sets("producer.override.security.protocol")
             && self.options.value("producer.security.protocol").is_none();
 
-        // The worker's own connection settings are applied last, so that its `producer.…` options take precedence.
+        // `fallbacks` collects the worker's top-level connection settings. They only fill in what its `producer.…` options leave unset.
         let mut fallbacks = Vec::new();
         for setting in &self.options.settings {
             let name = setting.name.as_str();
@@ -173,8 +176,10 @@ impl Worker {
             let renamed = |name: String| Setting { name, is_read: true.into(), ..setting.clone() };
             let is_login = ["security.", "sasl.", "ssl."].iter().any(|it| name.starts_with(it));
             if inherited_converters.contains(&name) {
+                // This is a converter's class, such as `key.converter`.
                 connector.set(renamed(name.to_owned()));
             } else if inherited_converters.iter().any(|converter| name.starts_with(converter)) {
+                // This is an option of a converter, such as `key.converter.schemas.enable`.
                 connector.set_default(renamed(name.to_owned()));
             } else if let Some(property) = name.strip_prefix("producer.") {
                 connector.set_default(renamed(format!("producer.override.{property}")));

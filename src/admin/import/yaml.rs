@@ -119,7 +119,9 @@ pub fn with_suggested_retention(table: Node) -> Node {
 
 pub fn render(map: &Mapping) -> String {
     let mut out = String::new();
-    write_map(&mut out, map, 0, "");
+    let indent = 0;
+    let list_marker = "";
+    write_map(&mut out, map, indent, list_marker);
     out
 }
 
@@ -174,6 +176,7 @@ fn write_value(out: &mut String, value: &Node, indent: usize) {
         Node::List(items) => {
             for item in items {
                 match item {
+                    // The dash is indented by two columns, and `- ` takes two more.
                     Node::Map(map) => write_map(out, map, indent + 4, "- "),
                     _ => {
                         let line = inline(item).unwrap_or_default();
@@ -304,6 +307,7 @@ mod tests {
             file.set("map", Mapping::of(&text, &*text));
             let yaml = render(&file);
             prop_assert!(!yaml.contains(|c| c != '\n' && is_unprintable(c)), "{yaml:?}");
+            // `scalars` parses the YAML, and returns each scalar value with its path.
             let read = scalars(&yaml).map_err(|error| TestCaseError::fail(format!("{error}: {yaml}")))?;
             let read: Vec<_> = read.into_iter().map(|it| (it.path, it.text)).collect();
             let paths = [text.clone(), "list[0]".to_owned(), format!("map.{text}")];

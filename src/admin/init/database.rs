@@ -80,10 +80,11 @@ pub(super) async fn run_steps(
 
     init.ensure_outbox_tables().await?;
     if options.create_table {
-        // The shard columns of new tables can only be checked now.
+        // Verify again, because the column that assigns rows to shards could not be checked while its table was missing.
         shards::verify(session, &config.source).await?;
     }
 
+    // `Table` is polling mode, which needs neither a publication nor a slot.
     if config.source.mode == SourceMode::Table {
         init.ensure_state_tables().await?;
         if !is_connected_as_relay {
@@ -94,7 +95,8 @@ pub(super) async fn run_steps(
         return init.set_up_polling().await;
     }
 
-    // In WAL mode, each shard has its own publication. An unsharded relay counts as one shard.
+    // In WAL mode, each shard has its own publication. An unsharded relay counts as one shard. A relay without `slot` uses a
+    // temporary slot and stores nothing, so the steps that concern stored state are left out for it.
     for shard in &config.all_shards() {
         let mut init = init.for_shard(shard);
         if let Some(name) = &shard.source.slot {
@@ -207,7 +209,7 @@ impl Init<'_> {
             };
             self.report("created", &format!("table {name}{how}"))?;
         }
-        // Warn of payload columns that refer to large objects. Under `run --init`, the relay logs this itself.
+        // Warn of payload columns that refer to large objects. `is_manual` is false under `run --init`, where the relay logs this itself.
         if self.options.is_manual {
             for finding in &preflight::large_object::check_payload_columns(&catalog) {
                 self.warn(finding)?;
@@ -219,7 +221,7 @@ impl Init<'_> {
     /// Creates or repairs the publication, and fails if it still does not cover the outbox tables.
     ///
     /// `live::change_publication` rejects a change that would break the application's updates and deletes on a table without
-    /// a replica identity. Its last argument lists the tables on which they fail already.
+    /// a replica identity. Its last argument exempts the tables on which updates and deletes fail already.
     async fn ensure_publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -231,6 +233,7 @@ impl Init<'_> {
             let tables = publication::configured_tables(session, source).await?;
             let filters = Catalog::shard_filters(session, source).await?;
             let mut sql = publication::create_sql(source, &tables, &filters);
+            // The comment records that a trial has created the publication.
             if source.trial.is_some() {
                 let name = escape_identifier(name);
                 let comment = literal(TRIAL_COMMENT);
@@ -240,7 +243,7 @@ impl Init<'_> {
             let created =
                 live::change_publication(session, config, &error_context, &sql, &[]).await;
             created.map_err(|failure| match &config.file {
-                // Without a file, `init --print` has nothing to print.
+                // The usual fix suggests `init --print`, which needs a configuration file. A trial has none, so its fix quotes the SQL.
                 None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                     failure.fix(publication::create_as_administrator_fix(&sql))
                 }
@@ -291,6 +294,7 @@ impl Init<'_> {
         }
 
         let coverage = preflight::coverage(session, config).await?;
+        // If the publication's `publish` option must change, `operations` is its new value.
         if let Some(operations) = &coverage.corrected_publish_option {
             let sql = publication::publish_sql(name, operations);
             let error_context = format!("changing publication `{name}`");

@@ -2,6 +2,9 @@
 //!
 //! Each test adds options to a basic connector with the table `shop.events` and the topic prefix `shop`. The words `hush`
 //! and `hunter2` stand for secrets, which must not appear in any output.
+//!
+//! That connector logs in to the database `shop` as `relay`, and its EventRouter is the transform `outbox`. `connector_json` returns
+//! the connector as JSON, with the given options added. `import_error` expects an import to fail, and returns the message.
 
 use super::*;
 
@@ -13,8 +16,7 @@ fn import_output(extra_options: &[(&str, &str)]) -> String {
     let file_path = None;
     let Imported { yaml, summary } =
         import_text(&connector_json(extra_options), file_path).unwrap();
-    // The generated configuration has no file either, and gets dummy values for its environment variables.
-    Config::parse(&yaml, None, &dummy_env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+    Config::parse(&yaml, file_path, &dummy_env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     format!("{yaml}{summary}")
 }
 
@@ -39,7 +41,7 @@ fn table_regexes_become_names_with_wildcards() {
         ("a.x|b.y(_z)?", "a.x b.y b.y_z"),
         ("public.OutboxEvent", "public.\"OutboxEvent\""),
         ("public.[oO]utbox", "public.outbox"),
-        // A capital needs quotes, which would disable the wildcard, so it becomes a wildcard itself.
+        // A name with a capital letter needs quotes, and `*` is no wildcard within quotes. So the import replaces the `T` with `*`.
         (r"Tenant_.*\.outbox", "*enant_*.outbox"),
         // Without a literal dot, the wildcard spans the boundary between schema and table.
         ("loans.outbox,fees.*", "loans.outbox fees*.*"),
@@ -56,12 +58,14 @@ fn only_heartbeat_and_signal_tables_are_omitted() {
     let query = "UPDATE a.outbox_heartbeat SET at = now(); DELETE FROM a.outbox";
     let extra_options =
         [list, ("heartbeat.action.query", query), ("signal.data.collection", "a.signal")];
+    // The heartbeat query also mentions `a.outbox`, and `signal.x` has a misleading schema name. Both must be kept.
     assert_eq!(outbox_tables(&extra_options), ["a.outbox", "signal.x"]);
     assert_contains(&import_output(&extra_options), "`a.outbox_heartbeat` holds only");
 }
 
 #[test]
 fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
+    // The EventRouter applies only to the tables whose Debezium topic, `shop.<schema>.<table>`, matches `pattern`.
     let list_and_predicate = |list, pattern| {
         [
             (TABLE_LIST, list),
@@ -84,6 +88,7 @@ fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
 #[test]
 fn the_last_of_two_values_wins() {
     let extra_options = [(TABLE_LIST, "a.x"), (TABLE_LIST, "a.x,b.x")];
+    // This is the same connector as a properties file, with one option per line.
     let properties =
         format_base_options_with(&extra_options, "\n", |name, value| format!("{name}={value}"));
     let file_path = None;
@@ -94,8 +99,8 @@ fn the_last_of_two_values_wins() {
 
 #[test]
 fn events_with_one_message_key_keep_their_order() {
-    // The default ordering key includes the routing column. It must be omitted if several of its values share a topic, or
-    // if it varies within an aggregate.
+    // The default ordering key is the aggregate ID together with the column that selects the topic (`route.by.field`). The import must
+    // order by the aggregate ID alone if several values of that column share a topic, or if the column varies within an aggregate.
     for (option, value, orders_by_aggregate_id) in [
         ("route.topic.replacement", "all", true),
         ("route.topic.regex", "(?<routedByValue>[a-z]+)_.*", true),
@@ -141,6 +146,7 @@ fn options_are_carried_over_or_reported() {
         ),
         (&[("driver.ssl", "true")], "/shop?sslmode=verify-full\n"),
         (&[("transforms.outbox.route.topic.replacement", "${S:-a}.$1")], "topic: ${env:S:-a}.${"),
+        // The variable defaults to pgoutput, so the relay can take over the connector's slot, whose default name is `debezium`.
         (&[("plugin.name", "${PLUGIN:-pgoutput}")], "slot: debezium\n"),
         (&[("producer.override.partitioner.class", "a.B")], "- Keys move to other partitions"),
         (
@@ -173,8 +179,9 @@ fn options_are_carried_over_or_reported() {
 #[test]
 fn a_connector_that_cannot_be_imported_whole_is_refused() {
     let router = "io.debezium.transforms.outbox.EventRouter";
-    let two = [("transforms", "outbox,second"), ("transforms.second.type", router)];
-    assert_contains(&import_error(&connector_json(&two)), "several EventRouters");
+    let two_routers = [("transforms", "outbox,second"), ("transforms.second.type", router)];
+    assert_contains(&import_error(&connector_json(&two_routers)), "several EventRouters");
+    // The predicate excludes one of the tables that the list matches, which a table pattern cannot express.
     let negated = [
         ("table.include.list", "shop.events.*"),
         ("transforms.outbox.predicate", "old"),

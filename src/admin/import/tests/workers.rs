@@ -1,7 +1,7 @@
 //! Tests which settings an imported connector inherits from its Kafka Connect worker and from command-line flags.
 //!
 //! `connector_json` returns a valid connector with the given options added. `import_text` imports a text without any flags,
-//! and takes an optional file path to show in errors.
+//! and takes an optional file path to show in errors. `import_error` expects the import to fail, and returns the message.
 
 use super::*;
 
@@ -40,7 +40,8 @@ fn converter_options_come_from_where_the_class_is_set() {
     let summary = request.connector().unwrap().summary().to_string();
     assert_contains(&summary, "`key.converter.schemas.enable` is ignored");
 
-    // The flags for key, value and headers override the worker, but not the connector.
+    // These are `--key-converter`, `--value-converter` and `--header-converter`, which override the worker but not the connector.
+    // The flag value `json` implies `schemas.enable=false`.
     request.converters = ["json", "string", "simple"].map(|name| ConverterChoice::parse(name).ok());
     assert_eq!(converters(&request), [JSON_CONVERTER, "false", JSON_CONVERTER, ""]);
 
@@ -79,13 +80,15 @@ fn each_container_image_has_its_own_variables_and_defaults() {
 
 #[test]
 fn producer_settings_are_inherited_without_secrets() {
-    // Both secrets contain `hush`. The password also looks like a `username` option, to mislead the JAAS parser.
+    // `key.converter` is there only so that the text is recognized as a worker's. The SASL password and the private key both contain
+    // `hush`. The password also looks like a `username` option, to mislead the JAAS parser.
     let worker = "key.converter=a\nbootstrap.servers=SASL_SSL://k:1, l:2\nsasl.mechanism=GSSAPI\n\
         producer.security.protocol=SASL_SSL\nproducer.sasl.mechanism=PLAIN\nproducer.linger.ms=1\n\
         producer.sasl.jaas.config=x required password = 'a username=hush' username=relay;\n\
         producer.ssl.keystore.key=hush\nproducer.ssl.truststore.type=PEM\n\
         producer.ssl.truststore.location=/ca.pem";
     let text = connector_json(&[("producer.override.linger.ms", "7")]);
+    // `debezium` is the entry point of the import. Its summary lists the environment variables that replace the secrets.
     let imported = super::super::debezium(&request(&text, worker)).unwrap();
     assert!(!format!("{imported:?}").contains("hush"));
     assert_contains(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
@@ -110,6 +113,7 @@ fn the_strimzi_cluster_label_selects_the_worker() {
              tls: {{}}\n  authentication: {{type: scram-sha-512, username: {name}}}\n---\n"
         )
     };
+    // The file has the workers `a` and `b`, followed by a connector with these labels.
     let text = |labels: &str| {
         let spec = format!(
             "{{class: PostgresConnector, config: {}}}",
@@ -130,6 +134,11 @@ fn confluent_cloud_formats_become_converters() {
         ("connector.class", "PostgresCdcSourceV2"),
         ("output.key.format", "STRING"),
     ]);
-    assert_eq!(converters(&request(&text, "")), [STRING_CONVERTER, "", JSON_CONVERTER, "false"]);
+    // The connector sets no format for values, so they default to JSON without a schema.
+    let no_worker = "";
+    assert_eq!(
+        converters(&request(&text, no_worker)),
+        [STRING_CONVERTER, "", JSON_CONVERTER, "false"]
+    );
     assert_contains(&import_text(&text, None).unwrap().yaml, "security.protocol: SASL_SSL");
 }
