@@ -104,6 +104,7 @@ impl ParkedTable {
                 for slot in slots {
                     rows.extend(parked::show(session, slot, id).await?);
                 }
+                // The query selects by ID alone. A row's `line` is its summary, which names its outbox table.
                 rows.retain(|ParkedRow { line: summary, .. }| {
                     filter.includes_table(&summary.schema, &summary.table)
                 });
@@ -115,8 +116,8 @@ impl ParkedTable {
     }
 }
 
-/// Truncates events that are sorted by place to `limit`, but keeps any that share the last one's place. Events of different
-/// shards can have the same place, and the next page starts after it.
+/// Truncates `events`, which are sorted by place, to `limit`, but keeps any further events at the place of the last one kept.
+/// Events of different shards can have the same place. The next page starts after that place, so it would miss them.
 pub fn truncate_page(events: &mut Vec<ParkedEventSummary>, limit: usize) {
     let last_place =
         limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedEventSummary::place);

@@ -4,6 +4,7 @@
 //! choice to the stored state. A `backfill` parameter is `Some` if the choice is already made, as by `--existing`.
 //! A `Progress` describes a table's processed rows by a snapshot, and its default covers no rows.
 //! `options.is_manual` says that an operator ran the command, and can be asked through `observer`.
+//! `table.may_select()` says that the connected role can read all of a table's rows.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub(super) struct ExistingRows {
     pub(super) has_rows: bool,
     /// Each table with the SQL condition for the rows to backfill, or `None` if its status column alone decides.
     tables: Vec<(Arc<Table>, Option<String>)>,
-    /// The bounds of the skipped rows, by table OID. They keep those rows processed even if their `xmin` changes.
+    /// The highest order value and creation time among the skipped rows, by table OID. An update gives a row a new `xmin`, which
+    /// `cutoff` does not cover, so without these bounds a skipped row could look new.
     baselines: HashMap<u32, Baseline>,
     /// The rows whose status is neither the `unsent` nor the `sent` value, by table OID. They are recorded, so that retention
     /// does not delete one that is later reset to `unsent`.
@@ -61,10 +63,11 @@ impl ExistingRows {
         self.tables.iter().all(|(table, condition)| table.oid != oid || condition.is_none())
     }
 
-    /// Adds an entry with the choice to `state` for each table that has none. If the relay already exists, the tables are
-    /// pinned even if their existing rows are skipped, because it may miss the rows after the cutoff.
+    /// Adds an entry to `state` for each table that has none, which records whether its existing rows are backfilled or skipped.
+    /// If the relay already exists, even a table with skipped rows is pinned, because the relay may miss the rows after the cutoff.
     pub(super) fn add_to_state(&self, state: &mut State, relay_exists: bool) {
         for (table, condition) in &self.tables {
+            // A `Backfill` starts only if it can preserve the order of events, whereas a `Requested` one always starts.
             let new_table_pin = Pin::new(Repair::Backfill, "it is new to the relay");
             let entry = match condition {
                 // The status column decides, so the snapshot declares no row processed.
@@ -150,8 +153,8 @@ impl Init<'_> {
                 .or(unsent_condition)
                 .unwrap_or_else(|| "true".to_owned());
             let rows = if table.may_select() {
-                let earlier_records = &[];
-                if let Some(leftovers) = Leftovers::read(session, &table, earlier_records).await? {
+                let known_leftovers = &[];
+                if let Some(leftovers) = Leftovers::read(session, &table, known_leftovers).await? {
                     existing.leftovers.insert(table.oid, leftovers);
                 }
                 live::count_rows(session, &table, &condition).await?
@@ -180,6 +183,7 @@ impl Init<'_> {
         // Measure the bounds of the skipped rows. If a transaction was open at the cutoff, or a table could not be counted,
         // the relay does that later.
         let cutoff = &existing.cutoff;
+        // `horizon` is the oldest transaction that was running, or the snapshot's `xmax` if there was none.
         let had_open_transactions = cutoff.horizon != cutoff.snapshot.xmax;
         if !existing.should_backfill && !had_open_transactions {
             for (table, _) in row_counts.iter().filter(|(_, rows)| rows.is_some()) {
@@ -201,11 +205,14 @@ impl Init<'_> {
         backfill: Option<bool>,
     ) -> Result<bool, Failure> {
         let options_exclude_rows = backfill == Some(false) || self.options.existing_where.is_some();
+        // A caller overrides `--existing` only to send all rows, for example those of a shard that has lost its state.
         let caller_overrides_options = backfill != self.options.backfill;
         let why = match table.polling_status_column() {
             // The table is polled by transaction ID, without a status column.
             Ok(None) => return Ok(false),
+            // No rows are to be skipped.
             _ if !options_exclude_rows || caller_overrides_options => return Ok(true),
+            // `--existing skip`, or `--existing send` with a condition, takes precedence over the status column.
             Ok(Some(_)) if backfill.is_some() => return Ok(false),
             Ok(Some(_)) => "`--existing-where` needs `--existing send`",
             // The operator may yet make the table pollable by adding a status column.
@@ -235,6 +242,7 @@ impl Init<'_> {
             && backfill.or(self.backfill_choice.get()) != Some(false);
         if may_ask && self.observer.confirm_reset(&rows)? {
             other.reset(session).await?;
+            // The reset rows are sent only if the existing rows are backfilled, so this answer decides that question too.
             self.backfill_choice.set(Some(true));
             return self
                 .report("changed", &format!("table {}: these rows are unsent again", table.name));
@@ -296,6 +304,7 @@ impl Init<'_> {
             };
 
         let mut rows = Vec::new();
+        // The notice also says whether the relay will set a status column in the skipped rows. The setting `mark` names that column.
         let mut will_mark_rows = source.mode == SourceMode::Wal
             && source.table_configs().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
@@ -313,6 +322,7 @@ impl Init<'_> {
                 will_mark_rows = true;
             }
             let skipped = SkippedRows::existing(table, &condition);
+            // For a table that is polled by its status column, the notice must suggest `resend` instead of `recover`.
             rows.push(if is_polled_by_status {
                 skipped.polled_by_status_column()
             } else {

@@ -15,6 +15,7 @@ impl Init<'_> {
     /// like the existing rows of a new relay: the operator chooses whether they are backfilled.
     pub(super) async fn resolve_trial_ownership(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
+        // Without stored state under this relay's name, there is nothing to decide.
         let Some(view) = RelayView::read(session, &config.source).await? else { return Ok(()) };
         deployment::check_trial_may_use_state(session, config, &view.stored).await?;
         let takes_over_from_trial =
@@ -23,6 +24,7 @@ impl Init<'_> {
             return Ok(());
         }
 
+        // The notice describes the rows that the trial has printed or skipped, if there are any.
         let undelivered_rows_notice =
             deployment::rows_passed_by_trial(session, &config.source, &view).await;
         let should_backfill = match self.options.backfill {
@@ -36,9 +38,11 @@ impl Init<'_> {
         if should_backfill {
             // The later steps of `init` use this choice instead of asking again.
             self.backfill_choice.set(Some(true));
+            // `Forget` removes the trial's tables from the state, so that `init` registers them again and backfills their rows.
             return deployment::claim_from_printing_trial(session, config, TrialPosition::Forget)
                 .await;
         }
+        // With `Keep`, the relay continues where the trial stopped.
         deployment::claim_from_printing_trial(session, config, TrialPosition::Keep).await?;
         match undelivered_rows_notice {
             Some(notice) => self.observer.report_skipped_rows(&notice),

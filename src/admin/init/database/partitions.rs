@@ -32,7 +32,7 @@ impl Init<'_> {
         let session = self.context.session;
         for table_config in publication::configured_tables(session, &config.source).await? {
             let table = TableName::from(&table_config);
-            // Missing partitions are counted only for a table that has the maintenance functions.
+            // `find` returns `None` if the table lacks the functions, and otherwise a count of missing partitions that is not needed here.
             let has_maintenance_functions =
                 MissingPartitions::find(session, &table).await?.is_some();
             if !has_maintenance_functions {
@@ -46,6 +46,7 @@ impl Init<'_> {
                 let needs_daily_partitions =
                     is_daily || (self.options.partitioned && is_partitioned);
                 if !needs_daily_partitions {
+                    // Warn if the table has only a default partition, because the relay will not create any others.
                     if let Some(finding) = partitioning.warning(&table) {
                         self.warn(&finding)?;
                     }

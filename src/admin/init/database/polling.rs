@@ -22,6 +22,7 @@ impl Init<'_> {
         for table in Catalog::read(session, &config.source, extra_table_oids).await?.tables.values()
         {
             match table.polling_status_column() {
+                // `status_column` is `None` if the table is polled by transaction ID instead.
                 Ok(status_column) => {
                     self.ensure_index_and_update_grant(table, status_column).await?;
                 }
@@ -64,6 +65,7 @@ impl Init<'_> {
         let session = self.context.session;
         let extra_table_oids = Vec::new();
         let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
+        // The setting `mark` configures a table's status column.
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
             self.ensure_index_and_update_grant(table, StatusColumn::of(table)?).await?;
         }
@@ -128,6 +130,7 @@ impl Init<'_> {
         let builder =
             IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout).await?;
         builder.build(table, &index).await?;
+        // Record that a trial has created the index, so that it can be told apart from the application's indexes.
         if self.context.config.source.trial.is_some() {
             builder.label_as_trial(table, &index).await?;
         }

@@ -31,9 +31,11 @@ impl Init<'_> {
         let session = self.context.session;
         let role = &self.context.settings.user;
         let access = ReceiptAccess::read(session, Some(role)).await?;
-        // Even a relay that stores no receipts must read those of other relays for its retention.
+        // `Denied` means that the tables exist, but the role lacks privileges. Even with receipts turned off, a relay's retention must
+        // read the receipts of other relays. Only a relay without a slot name needs no access, because it has no retention.
         let needs_access = access == ReceiptAccess::Denied && source.slot.is_some();
-        if !schema::is_wanted(source) && !needs_access {
+        let are_receipts_configured = schema::is_wanted(source);
+        if !are_receipts_configured && !needs_access {
             return Ok(());
         }
         if access == ReceiptAccess::Ready {
@@ -62,7 +64,7 @@ impl Init<'_> {
     }
 
     /// Sets the receipt horizon in `state`, so that the audit expects receipts for the rows that are committed from now on.
-    /// The relay's first session removes the horizon again if it stores no receipts.
+    /// If the relay then starts with receipts turned off, its first session removes the horizon again.
     pub(super) async fn reset_receipt_horizon(
         &self,
         state: &mut State,
@@ -71,7 +73,7 @@ impl Init<'_> {
         let source = &self.context.config.source;
         let session = self.context.session;
         state.expect_no_receipts();
-        // A relay that filters by replication origin never sees some rows, so those could have no receipts.
+        // A relay that filters by replication origin gets no horizon. It never sees some rows, which the audit would report as missed.
         if source.origin == Origin::Any
             && schema::is_enabled(session, source, Some(&self.context.settings.user)).await?
         {

@@ -4,6 +4,9 @@
 //! has before the relay first reads it, and the operator chooses whether they are backfilled or skipped. The state's
 //! *registry* lists the relay's tables, and a `RelayView` combines the state with the current catalog. Taking ownership of
 //! the state raises its *epoch*, which fences any running session.
+//!
+//! The state's *checkpoint* says whether the relay reads its slot or its tables, and how far it has come. `options.is_manual` is true
+//! for `pgoutbox init`, and false for an unattended `run --init`.
 
 use std::sync::Arc;
 
@@ -58,6 +61,7 @@ impl Init<'_> {
             return Ok(());
         };
 
+        // `effective_state` gives the stored state in the current format, whichever release wrote it.
         let known_state = stored.effective_state(&catalog, Some(source));
         // A new table that matches a registered pattern needs no choice, because all of its rows are sent.
         let added = catalog.tables.values().filter(|table| {
@@ -72,7 +76,8 @@ impl Init<'_> {
             self.report("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RECOVER} --all` sends all their rows"))?;
         }
 
-        // Even without added tables, the state must record newly configured names and patterns, if its format can.
+        // Even without added tables, the state must record newly configured names and patterns. That is not possible if a release
+        // with an older format ran last, in which case `current_state` is `None`.
         let mut with_configured_names = known_state.clone();
         with_configured_names.remember_configured_tables(source);
         let has_names_to_store =
@@ -100,7 +105,7 @@ impl Init<'_> {
         let mut state = stored.effective_state(&catalog, Some(source));
         if self.options.prune {
             self.prune(&mut state, &catalog)?;
-            // Fence a running session. It would merge added entries, but keep using removed ones.
+            // A running session picks up added tables by itself, but would keep using the removed ones, so it must be fenced.
             if stored.is_trusted && stored.current_state().is_some() {
                 transaction.take_ownership(&mut state, &catalog).await?;
             }
@@ -149,6 +154,7 @@ impl Init<'_> {
         registry.patterns.clear();
         for (oid, entry) in &mut registry.tables {
             let is_unfiltered = catalog.tables.get(oid).is_some_and(|it| it.filter.is_none());
+            // A shard's filter selects its share of the rows, and is never pruned.
             let has_shard_key = entry.key.is_some();
             if is_unfiltered && !has_shard_key && entry.filter.is_some() {
                 entry.filter = None;
@@ -159,7 +165,7 @@ impl Init<'_> {
         let removed =
             state.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
         for oid in removed {
-            // Retiring the table first keeps its receipts from being attributed to another table.
+            // `retire_table` remembers the OID and name, so that the table's receipts are not taken for those of another table.
             state.retire_table(oid);
             state.remove_table(oid);
         }
@@ -179,6 +185,7 @@ impl Init<'_> {
             .map(slot::untagged)
             .unwrap_or_default();
 
+        // The result says how the relay would start now, and has the failure that would prevent the start, if any.
         match preflight::decide_start(&self.context, name, existing_slot.as_ref(), view.as_ref())
             .await?
         {
@@ -316,7 +323,9 @@ impl Init<'_> {
         // Membership is stored only for a set of several shards.
         let awaits_reshard = false;
         let membership = Membership::from_config(source, awaits_reshard);
+        // `of` is the number of shards in the set.
         state.registry_mut().shard = membership.filter(|shard| shard.of > 1);
+        // The deployment records the relay's sinks, and whether it is a trial.
         state.registry_mut().deployment = Some(match start {
             StartingPoint::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
             StartingPoint::Tables | StartingPoint::NewSlot(_) => Deployment::of(config),
@@ -336,6 +345,7 @@ impl Init<'_> {
         let relay_exists = false;
         existing.add_to_state(&mut state, relay_exists);
         let catalog = Catalog::read(session, source, state.table_oids()).await?;
+        // Bring the registry up to date with the configuration and the catalog.
         state.reconcile(source, &catalog);
 
         let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
@@ -367,7 +377,8 @@ impl Init<'_> {
                     if let Some(failure) = conflict {
                         return Err(failure);
                     }
-                    // If rows may be skipped, the relay must mark them first, and switches to the status column afterwards.
+                    // Setting `mark` makes the relay poll by the status column from the start. If existing rows are to be skipped, it
+                    // stays unset: the relay first marks those rows as sent, and only then switches to the status column.
                     if existing.is_decided_by_status_column(table.oid) {
                         state.edit_entry(table.oid, |entry| {
                             entry.mark = Some(status_column);
@@ -382,14 +393,15 @@ impl Init<'_> {
         if !has_current_format {
             return Ok(());
         }
-        // The origin is the snapshot whose rows were never meant to be sent.
+        // The start snapshot records which rows predate the relay, and were never meant to be sent.
         let snapshot = &initial_progress.snapshot;
-        let origin = if snapshot.is_empty() { None } else { Some(snapshot) };
-        transaction.set_start_snapshot(origin).await?;
-        let holder = transaction.take_ownership(&mut state, &catalog).await?;
+        let start_snapshot = if snapshot.is_empty() { None } else { Some(snapshot) };
+        transaction.set_start_snapshot(start_snapshot).await?;
+        let state_owner = transaction.take_ownership(&mut state, &catalog).await?;
         if is_own_slot {
             // A deleted relay of the same name may have left parked events, with positions from another server.
-            holder.renumber(session).await?;
+            // `renumber` gives them new places, and keeps their order.
+            state_owner.renumber(session).await?;
             self.reset_receipt_horizon(&mut state, &catalog).await?;
         }
         transaction.save(&state).await

@@ -22,8 +22,8 @@ impl Init<'_> {
             let table = table.for_role(&settings.user);
             let exists = existing_tables(session).await?.contains(&table.name);
             if !exists {
-                // The SQL's guard fails if a publication with subscribers would include the new table. `live::migrate` runs it
-                // under the advisory lock that serializes concurrent runs of `init`.
+                // The SQL refuses to create the table if a publication would include it, because subscribers stop at a table that they
+                // lack. `live::migrate` runs SQL under the advisory lock that serializes concurrent runs of `init`.
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
             }
             self.report(
@@ -65,6 +65,7 @@ impl Init<'_> {
         let ddl_result =
             session.ddl(&error_context, &table.owner_sql(), OWNER_CHANGE_LOCK_TIMEOUT).await;
         match table.wrong_owner(session).await? {
+            // The owner is still wrong. Report the statement's error if it had one, and otherwise the mismatch itself.
             Some(owner_mismatch) => self.warn_of(&ddl_result.err().unwrap_or(owner_mismatch)),
             None => {
                 self.report("changed", &format!("owner of {} to that of its outbox", table.name))
@@ -75,7 +76,8 @@ impl Init<'_> {
     /// Advances the sequence of `schedule_id` if it lags behind the table's rows, and warns if that fails.
     async fn repair_sequence(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
         let session = self.context.session;
-        // A table that this role cannot read is reported as an obstacle, or by `check`.
+        // `None` means that the sequence does not lag. An error is ignored here, because the caller or `pgoutbox check` reports a
+        // table that cannot be read.
         let Ok(Some(repair_sql)) = table.sequence_repair(session).await else { return Ok(()) };
         let sequence = format!("sequence of `schedule_id` in {}", table.name);
         match session.batch(&format!("advancing the {sequence}"), &repair_sql).await {

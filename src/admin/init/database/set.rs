@@ -26,6 +26,7 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let shard_configs = config.all_shards();
         let is_wal_mode = config.source.mode == SourceMode::Wal;
+        // Read the set's stored shards. This fails if the configuration has another number of shards.
         let stored_shards = shards::verify_count(session, &config.source).await?;
         let (known, missing): (Vec<_>, Vec<_>) = shard_configs
             .iter()
@@ -41,7 +42,7 @@ impl Init<'_> {
 
         let transaction = StateTransaction::begin(session, shard_name(config)).await?;
         for (shard, existing_rows) in &new_shards {
-            // This locks the shard's row in the same transaction.
+            // Lock the shard's row in the same transaction. Its state starts at the tables, because slots are created only afterwards.
             let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
             self.for_shard(shard)
                 .write_state(
@@ -59,7 +60,7 @@ impl Init<'_> {
         let mut result = Ok(());
         for (shard, existing_rows) in &new_shards {
             self.report("created", &format!("relay state for shard {}", shard_name(shard)))?;
-            // The relay takes over a slot that exists, and backfills what precedes it.
+            // If the shard's slot exists already, the relay will take it over, and backfill the rows from before the slot's position.
             let needs_slot = result.is_ok()
                 && is_wal_mode
                 && slot::describe(session, shard_name(shard)).await?.is_none();
@@ -67,7 +68,7 @@ impl Init<'_> {
             if needs_slot {
                 result = init.create_or_defer_slot(shard_name(shard), existing_rows).await;
             }
-            // Skipped rows are reported even after a failure: the choice is stored, so the next `init` would not report them.
+            // Report skipped rows even after a failure. The decision to skip them is stored, so the next `init` would not mention them.
             let has_new_slot = needs_slot && result.is_ok();
             let reported = init.report_skipped(existing_rows, has_new_slot).await;
             result = result.and(reported);
@@ -96,7 +97,7 @@ impl Init<'_> {
         let mut created = Vec::new();
         for shard in shard_configs {
             let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
-            // The position is set later, when the shard's slot is created.
+            // The shard will get a new slot instead of adopting another client's. Its position is zero until that slot is created.
             let is_own_slot = true;
             let is_new =
                 store::create_relay(session, shard_name(shard), Lsn::ZERO, is_own_slot).await?;
@@ -104,7 +105,7 @@ impl Init<'_> {
                 let extra_table_oids = Vec::new();
                 let catalog = Catalog::read(session, &shard.source, extra_table_oids).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
-                // Take ownership with a fencing epoch above that of any earlier shard of this name, which may still run.
+                // The epoch is the state's fencing token. It must start above that of any earlier shard of this name, which may still run.
                 locked_shard.skip_earlier_epochs().await?;
                 locked_shard.take_ownership(&mut state, &catalog).await?;
                 locked_shard.save(&state).await?;
@@ -115,7 +116,8 @@ impl Init<'_> {
         // A concurrent `reshard` may have chosen another count.
         let set = config.source.sharding.set_name.as_deref().unwrap_or_default();
         let stored_shards = Members::read(session, set).await?;
-        if stored_shards.0.iter().filter(|it| it.is_pending()).count() != shard_configs.len() {
+        let pending_count = stored_shards.0.iter().filter(|shard| shard.is_pending()).count();
+        if pending_count != shard_configs.len() {
             return Err(Failure::fixable("another `reshard` is running").fix("wait for it to end"));
         }
         transaction.commit_without_saving().await?;
@@ -137,6 +139,7 @@ impl Init<'_> {
             return Ok(());
         }
 
+        // A polling shard needs no slot, but an earlier attempt in WAL mode may have left one.
         if source.mode == SourceMode::Table {
             shards::drop_pending_slot(session, &view).await?;
             let slot_position = None;
@@ -146,7 +149,8 @@ impl Init<'_> {
         let extra_table_oids = Vec::new();
         let catalog = Catalog::read(session, source, extra_table_oids).await?;
         shards::drop_pending_slot(session, &view).await?;
-        // The handover drops slots as the administrator, so one without that privilege must fail here.
+        // Create the slot as the administrator, never as the relay's role. The administrator must later drop the old shards' slots,
+        // so a missing REPLICATION privilege should cause a failure now, before the handover.
         let creator = connect(self.admin, APPLICATION_NAME).await?;
         let position = self.create_slot_on(creator, name).await?;
         store::set_timeline(session, name, functions::timeline(session).await?).await?;

@@ -19,6 +19,7 @@ impl Init<'_> {
             // In WAL mode, a relay can still stream with the oldest format, though without parking or retention.
             let can_run_unmigrated = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
+            // Tables that are ready lack only the column for the format's version, and the relay can run without that column.
             let sql = if is_ready { format::ADD_VERSION_SQL } else { format::CREATE_TABLES_SQL };
             // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone does not.
             // Missing privileges are tolerated if the relay can run anyway, because a deployment that runs `init` as the relay's
