@@ -4,7 +4,8 @@
 //!
 //! A `RelayView` combines the stored state with the current tables and slot. It is *untrusted* if it was restored from a
 //! dump, because its snapshots and positions may belong to another server. A `Progress` describes a table's processed
-//! rows by a snapshot, and its default covers no rows.
+//! rows by a snapshot, and its default covers no rows. The state's *checkpoint* says whether the relay reads its slot or its tables,
+//! and at which position.
 
 use std::sync::Arc;
 
@@ -108,8 +109,10 @@ pub async fn plan(
     let admin = admin_settings(&settings, options.url.as_ref())?;
     let session = connection::open_primary(config, &admin, "pgoutbox recover").await?;
     StateFormat::require_current(&session, name).await?;
+    // The configuration must divide the rows among shards in the same way as the stored state.
     shards::verify(&session, source).await?;
     let mut view = RelayView::require(&session, source).await?;
+    // A pending shard belongs to a new set, to which `reshard` has not yet handed over.
     if view.state.is_pending_shard() {
         let message = "these shards wait for `reshard`, and have nothing to recover";
         return Err(Failure::fixable(message).fix("use the configuration of the current shards"));
@@ -192,7 +195,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
         .set_missing_receipt_horizons(current_receipt_horizon(&session).await?, &view.catalog);
     let checkpoint = &mut view.state.checkpoint;
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
-        // This allows the relay to replace the slot if the server cannot decode the WAL that exists so far.
+        // If the server fails to decode WAL before `replace_before`, the relay may replace its slot without another `recover`.
         checkpoint.replace_before = functions::wal_end(&session).await?;
         // `discards_slot` means that the existing slot must be dropped, so the WAL that it retains is not streamed.
         if checkpoint.discards_slot {
@@ -267,11 +270,12 @@ impl RecoveryRequest {
         if is_slot_lost || skips_slot_backlog {
             view.state.abandon_slot(PIN_REASON);
         }
-        // The recovery resolves any earlier replacement of the slot, so the record of it is cleared.
+        // `replaced_at` records when the relay found its slot invalidated, recreated or advanced. This recovery resolves that incident.
         view.state.checkpoint.replaced_at = None;
 
         for table in view.catalog.tables.values() {
             if self.may_redeliver(view, table) {
+                // `recoveries` counts how often the table's processed rows have been requested again.
                 view.state.edit_entry(table.oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
             }
             self.apply_to_table(&mut view.state, table);
@@ -310,7 +314,9 @@ impl RecoveryRequest {
             .map(|(_, id)| id)
             .collect();
 
-        if new_progress.is_some() || (!excluded_ids.is_empty() && state.pin_of(oid).is_none()) {
+        // Exclusions are stored in the table's pin. A `Requested` backfill starts even if it cannot preserve the order of events.
+        let needs_pin_for_exclusions = !excluded_ids.is_empty() && state.pin_of(oid).is_none();
+        if new_progress.is_some() || needs_pin_for_exclusions {
             state.pin(oid, Repair::Requested, PIN_REASON);
         }
         // The rows that the operator excludes need no receipt, so the receipt horizon starts over.
@@ -329,17 +335,19 @@ impl RecoveryRequest {
             } else {
                 new_progress
             };
+            // Repeating an earlier backfill could send the rows that the operator now leaves out.
             if self.options.skip || selection.is_some() {
                 state.edit_entry(oid, |entry| entry.closed_gap = None);
             }
-            // The progress replaces the status column until a polling relay has marked the rows that it covers.
+            // Clearing `mark` makes a polling relay go by the new progress instead of the status column. The relay returns to that
+            // column once it has marked the rows that the progress covers.
             state.edit_entry(oid, |entry| {
                 entry.progress = new_progress.clone();
                 entry.mark = None;
             });
             state.edit_pin(oid, |pin| {
                 pin.selections = Vec::from_iter(selection);
-                // Partitions and child tables lose their separate progress too.
+                // `inherited` holds separate progress for partitions and child tables, which the new progress replaces too.
                 pin.inherited = Vec::new();
                 pin.error = None;
             });
@@ -390,6 +398,7 @@ async fn requested_progress(
 fn relay_walsender_pid(view: &RelayView) -> Result<Option<i32>, Failure> {
     let holder = view.slot.as_ref().and_then(|slot| slot.holder.as_ref());
     let Some(holder) = holder else { return Ok(None) };
+    // A relay that reads its tables does not stream, so the slot's holder does not matter.
     if view.stored.source() != Source::Slot {
         return Ok(None);
     }

@@ -12,7 +12,7 @@ use crate::report::finding::{Finding, Level, Remedy};
 /// can. `config` must be in WAL mode.
 pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<Failure>, Failure> {
     let settings = Settings::from_config(config)?;
-    // In WAL mode, connecting fails if the address is that of a connection pooler.
+    // A failure to connect counts as an obstacle, because WAL mode rejects a connection pooler that the preview can still use.
     let session = match client::connect(&settings, "pgoutbox check").await {
         Ok(session) => session,
         Err(failure) => return Ok(Some(failure)),
@@ -26,6 +26,7 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
         findings
             .extend(preflight::server::check_replication_settings(&context, existing_slot).await?);
         let mut login = check::check_replication_connection(&context).await;
+        // If the login failed only for lack of the privilege, replace the server's error with a shorter explanation.
         if matches!(login.remedy, Some(Remedy::GrantReplication(_))) {
             login.subject = format!("role `{}`", settings.user);
             login.message = "lacks the REPLICATION privilege".to_owned();

@@ -267,6 +267,7 @@ async fn plan_shard(
     for table in &tables {
         let totals =
             count_table(session, config, table, &parked_queues, &mut router, forecast).await?;
+        // The later events of a key cannot be selected unless the table shows in which order its rows were written.
         if totals.events > 0 && !table.has_order && !options.only {
             return Err(unordered_table_failure(
                 &table.table.name.to_string(),
@@ -274,7 +275,8 @@ async fn plan_shard(
             ));
         }
         let has_key_with_several_events = totals.events > totals.keys;
-        // The order column may be missing, or take its values from a sequence that does not follow the inserts.
+        // That order is only approximate if the table has no column that numbers its rows, or if the column's sequence can hand out
+        // values in another order than that of the inserts.
         let is_order_unreliable =
             table.table.order_column.is_none() || table.table.unordered_sequence.is_some();
         if has_key_with_several_events && !options.only && is_order_unreliable {
@@ -293,13 +295,13 @@ async fn plan_shard(
         to: redirect,
         rate: options.rate.and_then(|rate| usize::try_from(rate).ok()),
         asked_at: Timestamp::now(),
-        // This stands in for the events' own positions, which are no longer known.
+        // A table does not record the commit LSNs of its rows, so the resent events use the current end of the WAL instead.
         lsn: wal_end(session).await.unwrap_or(Lsn::ZERO),
         events,
         keys,
         is_canceled: false,
         progress: ResendProgress::default(),
-        // The relay records here which table and routes the job's cursor refers to.
+        // The layout starts empty. The relay fills in the table and the routes for which its saved position in the job is valid.
         layout: Some(ResendLayout::default()),
     };
 
@@ -332,6 +334,7 @@ async fn count_table(
             match ParkedKeyOutcome::predict(queue, &config.sinks) {
                 // The resend waits for the parked events, and then sends this key as usual.
                 ParkedKeyOutcome::Awaited => continue,
+                // The relay will omit the key if its parked events need an operator, which the stored failure does not always reveal.
                 ParkedKeyOutcome::Uncertain => forecast.add_uncertain_key(ordering_key),
                 ParkedKeyOutcome::Omitted => forecast.omit_parked_key(ordering_key),
             }
@@ -393,6 +396,7 @@ fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
         TargetConfig::Topic { rules, .. } => Some(rules),
         TargetConfig::Exchange { .. } | TargetConfig::Nowhere => None,
     });
+    // `word` is the sink's term for a destination: `topic`, `subject` or `path`.
     let Some(NameRules { word: kind_name, is_valid, .. }) = kinds.next() else { return Ok(()) };
     if let Some(other) = kinds.find(|it| it.word != *kind_name) {
         let message = format!(

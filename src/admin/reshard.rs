@@ -5,7 +5,8 @@
 //! 3. It drops the slots and publications of the *replaced* shards.
 //!
 //! Each step is derived from the stored state, so the command resumes wherever it was interrupted.
-//! Requesting another count cancels the pending shards. A set is identified by its shard count, the `of` in "shard 1 of 4".
+//! Requesting another count cancels the pending shards. A set is identified by its shard count. In stored records, that count is
+//! the field `of`, as in "shard 1 of 4".
 
 mod validate;
 
@@ -103,7 +104,8 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
         let is_handed_over = plan.current_count == options.target_count;
         let is_still_pending = plan.stored_shards.pending_count() == Some(options.target_count);
         if has_created_states && !is_handed_over && !is_still_pending {
-            // This command may have created a slot after the other one removed the pending shards.
+            // The pending shards are gone without a handover, so a concurrent `reshard` has canceled them. Clean up again, because this
+            // process may have created a slot since then.
             plan.remove_pending(options.target_count, observer).await?;
             return Err(Failure::definite("another command has canceled this reshard"));
         }
@@ -165,6 +167,7 @@ impl ReshardPlan<'_> {
 
         let old = self.shard_sources(self.current_count);
         let new = self.shard_sources(to);
+        // `init` sets up a whole set from the configuration of any one of its shards.
         let target = self.config.for_shard(Shard { index: 0, count: to });
         let ReshardOptions { url, timeout, .. } = self.options;
         let options = InitOptions {
@@ -187,6 +190,7 @@ impl ReshardPlan<'_> {
             let handover = Handover::read(session, &old, &new).await?;
             handover.check_preconditions()?;
             let obstacle = match handover.obstacle(session).await? {
+                // `commit` checks again under locks. It returns `None` if it has handed over, and otherwise the reason to wait.
                 None => Handover::commit(session, &old, &new).await?,
                 obstacle => obstacle,
             };
@@ -240,11 +244,12 @@ impl ReshardPlan<'_> {
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
         for source in self.shard_sources(shard_count) {
-            // Look up what remains of the shard that `source` describes. One that still has stored state keeps its publication.
-            // Without another slot name, `find` uses the one in `source`.
-            let other_slot = None;
-            let shard = DropTarget::find(&self.session, &source, other_slot).await?;
+            // Look up which database objects remain of the shard that `source` describes.
+            let slot_name_override = None;
+            let shard = DropTarget::find(&self.session, &source, slot_name_override).await?;
+            // The step drops the publication, or keeps it if pgoutbox did not create it or another client may read it.
             let Some(step) = shard.publication_step(&self.session).await? else { continue };
+            // A shard that still has stored state needs its publication.
             if shard.has_stored_state {
                 continue;
             }

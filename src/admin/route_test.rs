@@ -39,7 +39,8 @@ pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
             ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
-        // The tests never contact a schema registry, so its settings may remain unresolved.
+        // The tests never contact a schema registry, so its settings may remain unresolved. These are parts of their paths:
+        // `].schema.` matches the settings under `routes[0].schema`, for example.
         let registry_settings = ["].schema.", ".avro.registry", ".json_schema.registry"];
         sections.iter().any(|section| path.starts_with(section))
             && !registry_settings.iter().any(|setting| path.contains(setting))
@@ -223,6 +224,8 @@ mod tests {
     #[test]
     fn each_part_of_a_message_is_compared() {
         let route = "{match: {paid: true}, headers: {at: '${created_at|epoch_ms}'}}";
+        // 1767225600000 is the row's `created_at` in Unix milliseconds. The sink, topic, key and `id` header are the defaults, and
+        // `b: null` expects that there is no header `b`.
         let right = "{sink: stdout, topic: outbox.event.order, key: a, headers: {id: 7, at: 1767225600000, b: null}, value: {n: 1, total: '1'}}";
         assert_eq!(differences(route, right), Ok(vec![]));
         assert_eq!(differences(route, r#"{value: '{"n": 1, "total": "1"}'}"#), Ok(vec![]));
@@ -255,11 +258,13 @@ mod tests {
     #[test]
     fn a_row_must_be_delivered_unless_the_test_says_otherwise() {
         assert_eq!(differences("{drop: true}", "{key: null}").unwrap(), ["outcome"]);
+        // By default, a row that matches no route is undeliverable.
         assert_eq!(differences("{match: {paid: false}}", "{outcome: undeliverable}"), Ok(vec![]));
     }
 
     #[test]
     fn an_invalid_test_or_an_unset_routing_variable_is_an_error() {
+        // `3:13` is the line and column of `topics` in the test file that `differences` builds.
         assert_eq!(
             differences("{}", "{topics: a}").unwrap_err(),
             "3:13: unknown key `topics`, did you mean `topic`?"

@@ -17,12 +17,14 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
             .await?;
     // This reads the set's stored shards, and fails if the configuration has another number of them.
     let members = shards::verify_count(&session, &config.source).await?;
+    // The set has no status if its stored state is missing.
     let status = members.status().ok_or_else(|| shards::missing_state_failure(&config.source))?;
 
     let mut parked = Vec::new();
     for shard in config.all_shards() {
         let slot = shard.source.slot.unwrap_or_default();
-        parked.push(relays::undelivered_events(&session, &slot).await?);
+        let parked_count = relays::undelivered_events(&session, &slot).await?;
+        parked.push(parked_count);
     }
     Ok((status, parked))
 }

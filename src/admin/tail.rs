@@ -39,9 +39,10 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     }
 
     let is_polling_relay = config.source.mode == SourceMode::Table;
-    // A source without a stored position streams from a temporary slot. `Ordinary` means that it is not the preview.
+    // `tail` reads like a trial, without stored state. An `Ordinary` trial streams from a temporary slot.
     let temporary_slot_config =
         config.with_source(config.source.without_stored_state(TrialSource::Ordinary));
+    // Stream from a temporary slot and return, or else find the reason to fall back to the preview.
     let preview_reason = if is_polling_relay && unconfirmed {
         Failure::fixable("a polling relay has no slot to copy")
     } else if let Some(obstacle) = replication::obstacle(&temporary_slot_config).await? {
@@ -50,7 +51,7 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
         match Box::pin(stream_from_temporary_slot(temporary_slot_config, relay_to_follow.clone()))
             .await
         {
-            // A polling relay usually has no publication.
+            // A polling relay usually has no publication, so a failure is expected here, and the preview is used instead.
             Err(failure) if is_polling_relay => failure,
             started => return started,
         }
@@ -71,7 +72,7 @@ async fn stream_from_temporary_slot(
     slot_to_copy: Option<String>,
 ) -> Result<Tail, Failure> {
     let settings = Settings::from_config(&config)?;
-    // As at a relay's start, a missing column is only a warning, because older rows in the WAL may still have it.
+    // With the purpose `Start`, a configured column that a table lacks is only a warning, because older rows in the WAL may have it.
     let (report, _) = preflight(&config, &settings, PreflightPurpose::Start).await?;
     if let Some(failure) = report.first_error() {
         return Err(failure);
@@ -81,17 +82,18 @@ async fn stream_from_temporary_slot(
     let subscription = Subscription {
         budget: SlotBudget::default(),
         settings,
-        // A relay that holds a slot is recognized by its application name, so this name must have another form.
+        // Other commands recognize a relay by the application name `pgoutbox:<relay>`, so this name must not have that form.
         application_name: "pgoutbox tail".to_owned(),
         slot_to_copy,
         // These are the columns of each table that must stay published.
         required_columns: report.required_columns,
         table_names: Default::default(),
+        // This maps each partition to its outbox table.
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),
         check_interval: config.monitor.interval,
         source: config.source,
         format: StateFormat::default(),
-        // The stream has no end at which it would switch to polling.
+        // A relay that is switching to polling streams only up to the snapshot in `drain`. `tail` streams without an end.
         drain: None,
         timeouts: Default::default(),
         protocol: Default::default(),
@@ -105,7 +107,9 @@ async fn stream_from_temporary_slot(
     let resume_position = None;
     let (wal, changes) =
         Wal::start(subscription, resume_position, window, Arc::new(metrics)).await?;
-    // A relay leaves out the tables that it cannot compare with their parked events. `tail` leaves out none.
-    let source = PostgresSource::Wal(wal, UncomparedTables::default());
+    // Before a backfill, a relay checks which of a table's rows are parked already, and holds the table back if that check fails.
+    // `tail` neither parks nor backfills, so it has no such tables.
+    let held_back_tables = UncomparedTables::default();
+    let source = PostgresSource::Wal(wal, held_back_tables);
     Ok(Tail { source, changes, preview_reason: None })
 }

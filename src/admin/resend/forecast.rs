@@ -1,5 +1,5 @@
 //! Predicts what the relay will do with the events that a resend selects. Both backends fill one forecast
-//! while they count, and the command prints it as the plan.
+//! while they count the selected events, and the command prints it as the plan.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -7,7 +7,7 @@ use crate::outbox::OutboxEvent;
 use crate::primitives::unit::counted;
 use crate::routing::{Destination, ResendTarget, Router, SinkIndex};
 
-/// How many destinations of one sink are counted separately. A route can create one for every event.
+/// How many destinations of one sink are counted separately. A templated route can give every event its own destination.
 const MAX_DESTINATIONS_PER_SINK: usize = 1000;
 
 /// The number of selected events for each expected outcome.
@@ -17,8 +17,8 @@ pub struct ResendForecast {
     pub redirect: Option<ResendTarget>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// The sendable events whose key has parked events for an unclear reason. The relay sends them if the cause is an
-    /// outage, and omits them if it concerns only that key.
+    /// The sendable events that the relay may still omit, because their key has parked events. It sends them if an outage has parked
+    /// those events, and omits them if the failure concerns only that key. The stored error does not show which is the case.
     pub uncertain: u64,
     /// The sendable events that the redirect sends to another destination than their route would.
     pub diverted: u64,

@@ -6,7 +6,8 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Returns a warning for the plan of `new`, if `previous` is still running or has sent some of the same events.
 pub(super) fn note_on_previous(previous: &ResendJob, new: &ResendJob) -> Option<String> {
-    if previous.is_open() {
+    let is_still_running = previous.is_open();
+    if is_still_running {
         return Some(format!(
             "another resend must end before this one can start; `{RESEND}` shows its progress"
         ));

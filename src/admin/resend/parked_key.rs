@@ -33,7 +33,7 @@ impl ParkedKeyOutcome {
             .iter()
             .any(|(name, sink)| name == sink_name && matches!(sink, SinkConfig::Http(_)));
         let code = rejection.failure.error_code().unwrap_or_default();
-        // The code is `HTTP_` and the status for an error response, and `unconfirmed` if no response arrived.
+        // An error response has a code such as `HTTP_503`. A request that got no response has the code `unconfirmed`.
         let was_request_sent = code.starts_with("HTTP_") || code == "unconfirmed";
         if is_webhook && was_request_sent { Self::Uncertain } else { Self::Awaited }
     }

@@ -1,8 +1,8 @@
 //! Plans the resends that repair incomplete keys, and removes the entries that an operator dismisses, for `pgoutbox resend`.
 //!
 //! An `IncompleteEntry` records the first event that a resend did not deliver for a key, and that resend's *redirect*: the
-//! The entry's field `to` is that redirect, and `missing.event` is the ID of that event.
-//! destination that replaced the routed one, if any. An entry without a key stands for any key of its table.
+//! destination that replaced the routed one, if any. The entry's field `to` is the redirect, and `missing.event` is the event's ID.
+//! An entry without a key means that any key of its table may be incomplete.
 
 use super::{ResendJobs, ResendOptions};
 use crate::postgres::jobs::resend::SelectedRow;
@@ -28,6 +28,7 @@ impl ResendOptions {
             (entry.to.clone(), needs_whole_table.then(|| entry.table.to_string()))
         };
 
+        // An entry is repairable unless it is rerouted, or its event has been deleted.
         let mut remaining: Vec<_> =
             entries.iter().filter(|entry| entry.missing.cause.is_repairable()).cloned().collect();
         let mut repairs = Vec::new();

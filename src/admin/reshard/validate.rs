@@ -22,6 +22,7 @@ impl ReshardPlan<'_> {
         let old_shards = self.shard_sources(self.current_count);
         let target_count = self.options.target_count;
         let is_wal_mode = source.mode == SourceMode::Wal;
+        // Some settings cannot be combined with shards.
         if let Some(obstacle) = source.sharding_conflict() {
             return Err(Failure::configuration(obstacle));
         }
@@ -31,8 +32,8 @@ impl ReshardPlan<'_> {
             }
         }
 
-        // The configuration must still divide the rows as the stored set does. A single polling relay is exempt: it continues
-        // from the slowest shard's progress, so it does not need the column that assigns rows to shards.
+        // The configuration must still divide the rows as the stored set does. This is not checked when merging into one polling relay,
+        // which continues from the slowest shard's progress, and so does not need the column that assigns rows to shards.
         if target_count > 1 || is_wal_mode {
             shards::verify(
                 session,
@@ -40,11 +41,12 @@ impl ReshardPlan<'_> {
             )
             .await?;
         }
+        // The new shards need not exist yet, so only the old ones are checked.
         let new_shards = &[];
         let handover = Handover::read(session, &old_shards, new_shards).await?;
         handover.check_preconditions()?;
 
-        // Shards get their own publications, which would lose the row filters and column lists of an unsharded relay's.
+        // Each shard gets a new publication, so any row filter or column list in the unsharded relay's publication would be lost.
         if is_wal_mode && self.current_count == 1 {
             let coverage =
                 preflight::coverage(session, &self.config.for_shard(Shard::UNSHARDED)).await?;
@@ -102,8 +104,8 @@ impl ReshardPlan<'_> {
     /// Fails if a slot that does not belong to this relay has the name of a new shard.
     async fn validate_slots(&self) -> Result<(), Failure> {
         let target_count = self.options.target_count;
-        // An earlier reshard away from this count may have left its slots, which the command drops first.
-        // `replaced.of` is the number of shards before that reshard.
+        // If the previous reshard started from `target_count` shards (`replaced.of`), their slots may still exist under the names that
+        // are needed now. They are no conflict, because the command drops them first.
         if let Some(replaced) = self.stored_shards.replaced()
             && replaced.of == target_count
             && replaced.has_slots

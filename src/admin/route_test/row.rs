@@ -23,6 +23,7 @@ const TYPE_ALIASES: [(&str, &str); 7] = [
     ("blob", "bytea"),
 ];
 
+/// Builds the event for the test's `row`. Fails if the table is unknown, a value does not suit its type, or a required column is missing.
 pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEvent, ConfigError> {
     let mut columns = Vec::new();
     let mut texts = Vec::new();
@@ -53,8 +54,8 @@ pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEve
     Ok(OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) })
 }
 
-/// Returns the configuration of the table, or the prefix of logical messages, that the test names. The name is optional if
-/// the source has only one, and no table patterns.
+/// Returns the configuration for the test's `table`, which names an outbox table or a prefix of `pg_logical_emit_message`.
+/// The test may omit `table` if the source has a single table or prefix, and no table patterns.
 fn table_config(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigError> {
     let invalid = |message: String| ConfigError::invalid(test.location, message);
     let Some(name) = test.table.as_deref() else {
@@ -64,7 +65,7 @@ fn table_config(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, 
         };
     };
 
-    // The name is tried as a table, and then as a prefix of logical messages, which has an empty schema.
+    // The name is tried as a table, and then as a prefix. The configuration represents a prefix as a table with an empty schema name.
     let as_table = name.split_once('.').unwrap_or(("public", name));
     let as_message_prefix = ("", name);
     for (schema, table) in [as_table, as_message_prefix] {
@@ -124,6 +125,7 @@ fn to_postgres_text(text: &str, type_oid: u32) -> Result<String, &'static str> {
             let time = time
                 .or_else(|| serde_json::from_value(text.into()).ok())
                 .ok_or("a time, as in `2026-01-31T12:00:00Z`")?;
+            // A `Timestamp` is displayed in UTC and always with a fraction, as in `2026-01-31T12:00:00.000000Z`.
             let time = time.to_string().replace('T', " ");
             let zone = if type_oid == types::TIMESTAMPTZ { "+00" } else { "" };
             // PostgreSQL omits trailing zeros of the fraction, so `12:00:00.000000Z` becomes `12:00:00`.
