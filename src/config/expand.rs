@@ -1,7 +1,7 @@
 //! Expands the references `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` in configuration values.
 //!
 //! It also splits *templates* into literals and *placeholders*, such as `${aggregate_id}`, which the router fills from
-//! each row. [`Field`] calls this module whenever a parser reads a scalar.
+//! each row. A [`Field`], which is one YAML value with its location, calls this module whenever a parser reads a scalar.
 //!
 //! A scalar is expanded after the YAML has been parsed. The substituted text cannot add keys and is not expanded again,
 //! so a secret may contain anything, including `${`.
@@ -37,7 +37,7 @@ pub(super) struct ParseContext<'a> {
     pub(super) mistakes: LikelyMistakes,
     /// The regular expressions that have been compiled so far.
     pub(super) regexes: RegexCache,
-    /// The errors so far, if parsing continues after errors, as in `config validate`. With `None`, the first error ends it.
+    /// The errors so far, if parsing continues after errors, as in `config validate`. With `None`, parsing stops at the first error.
     pub(super) inspection_log: Option<InspectionLog>,
     /// The size of the text that variables and files have added so far.
     expanded_bytes: Cell<usize>,
@@ -64,15 +64,16 @@ impl<'a> ParseContext<'a> {
 
     /// Expands the environment variables in `text` for `config show`.
     ///
-    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. So is a variable that is unset, contains
-    /// a `$` or follows one, because the output must mean the same when it is parsed again.
+    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. So is a reference to an unset variable.
+    /// A reference is also kept if its value contains a `$`, or if a `$` directly precedes it. Substituting the value could then form
+    /// a new `${…}` or `$$`, and the output would mean something else when it is parsed again.
     pub(super) fn expand_for_display(&self, text: &str) -> String {
         let mut resolved = String::new();
         let mut rest = text;
         while let Some((before, after_prefix)) = rest.split_once("${env:") {
             let Some((variable, tail)) = after_prefix.split_once('}') else { break };
-            let on_unset = Err;
-            let value = self.expand_variable(variable, on_unset);
+            let fail_if_unset = Err;
+            let value = self.expand_variable(variable, fail_if_unset);
             resolved.push_str(before);
             match value {
                 Ok(value) if !value.contains('$') && !before.ends_with('$') => {
@@ -97,8 +98,10 @@ impl<'a> ParseContext<'a> {
                     .to_owned(),
             ),
         };
+        // Outside a template, a `$` needs no escape and stands for itself.
+        let dollar_escape = "$";
         // Adjacent literals are merged and placeholders are rejected, so there is at most one part.
-        match self.expand_parts(field, "$", reject_placeholder)?.pop() {
+        match self.expand_parts(field, dollar_escape, reject_placeholder)?.pop() {
             Some(TemplatePart::Literal(text)) => Ok(text),
             Some(TemplatePart::Placeholder(..)) | None => Ok(String::new()),
         }
@@ -110,11 +113,14 @@ impl<'a> ParseContext<'a> {
         field: &Field<'_>,
     ) -> Result<Vec<TemplatePart>, ConfigError> {
         self.update_missing_braces_warning(field, unbraced::find_in_template(field));
-        self.expand_parts(field, "$$", parse_placeholder)
+        let dollar_escape = "$$";
+        self.expand_parts(field, dollar_escape, parse_placeholder)
     }
 
-    /// Sets or clears the field's warning about a `$NAME` that lacks its braces. The last call for a field decides,
-    /// because a webhook's URL is first tried as a template, and then read as text.
+    /// Sets the field's warning about a `$NAME` that lacks its braces, or clears it if `mistake` is `None`.
+    ///
+    /// Clearing is needed because a field can be read twice. An HTTP sink's URL is first parsed as a template, only to reject
+    /// placeholders, and is then read as plain text. A warning that applies only to templates must not remain after that.
     fn update_missing_braces_warning(&self, field: &Field<'_>, mistake: Option<LikelyMistake>) {
         match mistake {
             Some(mistake) => self.mistakes.record_warning(field.location, mistake),
@@ -123,12 +129,13 @@ impl<'a> ParseContext<'a> {
     }
 
     /// Parses the field as the replacement of a regular expression. Each `${name}` of a capture group becomes a
-    /// placeholder without filters.
+    /// placeholder, with an empty list of filters such as `|lower`.
     pub(super) fn expand_replacement(
         &self,
         field: &Field<'_>,
     ) -> Result<Vec<TemplatePart>, ConfigError> {
-        self.expand_parts(field, "$", |name| {
+        let dollar_escape = "$";
+        self.expand_parts(field, dollar_escape, |name| {
             Ok(TemplatePart::Placeholder(name.to_owned(), Vec::new()))
         })
     }
@@ -150,6 +157,7 @@ impl<'a> ParseContext<'a> {
             let (before, from_dollar) = rest.split_at(dollar_index);
             push_literal(&mut parts, before);
             let Some(reference) = from_dollar.strip_prefix("${") else {
+                // A `$` without a brace is literal. Skip the whole escape sequence if it starts here, and otherwise only the `$`.
                 push_literal(&mut parts, "$");
                 rest = from_dollar
                     .strip_prefix(dollar_escape)
@@ -191,7 +199,7 @@ impl<'a> ParseContext<'a> {
         Ok(parts)
     }
 
-    /// Adds the size of a successful expansion to the total and returns it. Fails above [`MAX_EXPANDED_BYTES`].
+    /// Passes `expansion` through, and adds its size to the file's total. Fails if the total exceeds [`MAX_EXPANDED_BYTES`].
     fn enforce_size_limit(&self, expansion: Result<String, String>) -> Result<String, String> {
         let text = expansion?;
         self.expanded_bytes.set(self.expanded_bytes.get().saturating_add(text.len()));
@@ -274,7 +282,8 @@ mod tests {
         ParseContext::new(env, &|path| std::fs::read_to_string(path), base_dir.to_owned())
     }
 
-    /// Expands `text` as a YAML document that consists of one quoted string.
+    /// Expands `text` as a YAML document that consists of one quoted string. An error begins with `line:column`. The opening quote
+    /// is in column 1, so `text` starts in column 2.
     fn expand_with(text: &str, expander: &ParseContext<'_>) -> Result<String, String> {
         let text = serde_json::to_string(text).unwrap();
         let field = yaml::parse(&text, expander).unwrap();

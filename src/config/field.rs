@@ -17,8 +17,8 @@ pub(super) const MIB: usize = 1 << 20;
 pub(super) const PIB: usize = 1 << 50;
 pub(super) const EIB: usize = 1 << 60;
 
-/// The keys that are reserved for future releases. A map that does not know one reports it as unsupported instead of
-/// as misspelled.
+/// The keys that are reserved for future releases. If such a key appears in a map that does not allow it, the error says that it is
+/// not supported yet, instead of suggesting another spelling.
 const RESERVED_KEYS: [&str; 2] = ["delivery", "messages"];
 
 /// One YAML value of the file, with its location.
@@ -69,6 +69,7 @@ impl<'a> Field<'a> {
             } else {
                 ConfigError::unknown(value.key_location, "key", key, known.iter().copied())
             };
+            // An inspection records the error and continues with the next key.
             self.fail_or_record(error)?;
         }
         self.context.annotations.record_allowed_keys(self, known);
@@ -226,6 +227,7 @@ impl<'a> Field<'a> {
     /// Returns the value that `choices` pairs with the field's text. All spellings of a boolean are equivalent, so `yes`
     /// selects the choice `true` or `on`.
     pub(super) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<T, ConfigError> {
+        // A test compares the recorded choices with those in the configuration's JSON Schema.
         #[cfg(test)]
         self.context.annotations.record_choices(self, choices.iter().map(|(word, _)| *word));
         let text = self.text()?;
@@ -233,6 +235,7 @@ impl<'a> Field<'a> {
         let is_selected =
             |word: &str| word == text || (boolean.is_some() && parse_boolean(word) == boolean);
         if let Some((word, choice)) = choices.iter().find(|(word, _)| is_selected(word)) {
+            // `config show` prints the choice's own spelling, such as `true` for `YES`.
             if *word != text {
                 self.context.annotations.record_canonical_spelling(self, word);
             }
@@ -343,8 +346,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Parses the value of an optional key with `read`. Returns `None` if the key is absent, or if an inspection has
-    /// recorded the value's error.
+    /// Parses the value of an optional key with `read`. Returns `None` if the key is absent. If the value is invalid, an inspection
+    /// records the error and also gets `None`.
     pub(super) fn read<T>(
         &self,
         key: &str,
@@ -353,13 +356,15 @@ impl<'a> Fields<'a> {
         self.get(key).map_or(Ok(None), |value| value.read_or_record_error(read))
     }
 
-    /// Parses the value of a required key. If it is missing or invalid, an inspection continues with the YAML `substitute`.
+    /// Parses the value of a required key with `read`, and fails if it is missing or invalid. An inspection records that error instead,
+    /// and continues as if the value were the YAML text `substitute`.
     pub(super) fn require<T>(
         &self,
         key: &str,
         substitute: &'static str,
         read: impl Fn(&Field<'a>) -> Result<T, ConfigError>,
     ) -> Result<T, ConfigError> {
+        // This only checks that the key is present. If it is not, only an inspection gets past this line.
         self.field.read_or_record_error(|_| self.need(key))?;
         self.read_or(key, substitute, read)
     }

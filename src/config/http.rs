@@ -1,5 +1,7 @@
 //! Parses the `http` section, which configures the relay's own endpoint for metrics, health probes, status and
 //! operators' requests.
+//!
+//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -28,13 +30,16 @@ pub(super) struct HttpSettings {
 pub struct HttpTls {
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
-    /// The CA with which commands verify a relay whose certificate is not `cert_file`.
+    /// The CA that CLI commands trust when they connect to the endpoint. They need it only if the running relay presents a
+    /// certificate other than the one in `cert_file`.
     pub ca_file: Option<PathBuf>,
 }
 
 impl HttpTls {
-    /// Returns the TLS settings with which commands connect to the endpoint. They connect by IP address, which
-    /// certificates rarely name, so they also accept exactly the certificate in `cert_file`.
+    /// Returns the TLS settings with which CLI commands connect to the endpoint, without a client certificate (`identity`).
+    ///
+    /// Commands connect by IP address, which certificates rarely name, so the usual host name check would fail. The certificate in
+    /// `cert_file` is therefore *pinned*, which means that it is trusted whatever its issuer and host names.
     pub fn client_settings(&self) -> TlsFiles {
         TlsFiles {
             ca_file: self.ca_file.clone(),
@@ -63,7 +68,8 @@ pub(super) fn parse_http(field: &Field<'_>) -> Result<HttpSettings, ConfigError>
     let token = fields.read("token", Field::bearer_token)?;
     let yes_no = [("true", true), ("false", false)];
     let show_payloads = fields.read_or("show_payloads", "false", |field| field.choice(&yes_no))?;
-    // A pod listens on all addresses of its IP family, so that commands and `kubectl port-forward` can still use loopback.
+    // In a pod, probes connect to the pod's address, but CLI commands and `kubectl port-forward` connect to loopback. The wildcard
+    // address of the pod's IP family serves both.
     let default = match pod_ip(field)? {
         None => "127.0.0.1:7432",
         Some(IpAddr::V4(_)) => "0.0.0.0:7432",
@@ -97,8 +103,8 @@ fn parse_listen_address(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigE
             return Some(None);
         }
         let address = match text.rsplit_once(':')? {
-            // In an IPv6 pod, `0.0.0.0` also means `[::]`, because probes use the pod's address. The Helm chart
-            // writes `0.0.0.0` to stay compatible with older images.
+            // In an IPv6 pod, `0.0.0.0` is replaced with `[::]`, because probes could not reach an IPv4 listener there. This case is needed
+            // because the Helm chart writes `0.0.0.0`, to stay compatible with older pgoutbox images.
             ("" | "0.0.0.0", port) => format!("{wildcard_host}:{port}"),
             (host, port) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
             _ => text.to_owned(),
@@ -111,6 +117,7 @@ fn parse_listen_address(field: &Field<'_>) -> Result<Option<SocketAddr>, ConfigE
 mod tests {
     use crate::config::{Config, ConfigError};
 
+    /// Parses a minimal configuration with the section `http`, without any environment variables.
     fn parse_config(http: &str) -> Result<Config, ConfigError> {
         let file = None;
         Config::parse(&format!("source: {{postgres: {{url: x}}}}\n{http}\n"), file, &|_| None)
@@ -134,6 +141,7 @@ mod tests {
 
     #[test]
     fn a_pod_listens_on_its_address_family_unless_the_file_names_an_address() {
+        // Returns the listen address that the section `http` yields in a pod whose address is `ip`.
         let listen = |http: &str, ip: &str| {
             let text = format!("source: {{postgres: {{url: x}}}}\n{http}\n");
             let env = |name: &str| (name == super::POD_IP_VARIABLE).then(|| ip.to_owned());

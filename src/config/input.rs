@@ -2,7 +2,8 @@
 //! certificates.
 //!
 //! A secret store or Kubernetes can replace them without notice. The relay therefore keeps a hash of each file, checks
-//! it periodically, and reloads when it differs. Files that every connection reads again are not watched.
+//! it periodically, and reloads when it differs. A file that is read anew for every connection, such as the database password, needs no
+//! reload and is not watched.
 
 use std::hash::BuildHasher;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Implements the *inspection* of a configuration, for `config validate` and `config test`. An inspection reports all
 //! errors instead of only the first, and works even if the referenced variables and secret files are unavailable.
 //!
-//! It uses the ordinary parser. Where that would stop, [`Field::read_or_record_error`] records the error, and the
-//! caller continues with a default.
+//! An inspection uses the ordinary parser, which reads a tree of YAML values called [`Field`]s. Where the parser would otherwise stop,
+//! [`Field::read_or_record_error`] records the error, and the caller continues with a default.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -46,6 +46,7 @@ pub(super) struct InspectionLog {
 impl Inspection {
     /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file cannot be read.
     pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
+        // `environment` looks up the process's variables, except that `--shard` overrides the variable with the shard's index.
         Ok(Self::from_text(&super::read_file(file)?, file, &super::environment(shard_flag)))
     }
 
@@ -76,8 +77,8 @@ impl Inspection {
         errors.retain(|error| unresolved.iter().all(|value| value.location != error.location));
         errors.sort_by_key(|it| it.location);
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
-        // The parser also notes values that are probably not what the user meant. Such a note becomes a part of the
-        // value's error if it has one, and otherwise a warning.
+        // The parser also notes values that are probably not what the user meant. If such a value also has an error, the suggested
+        // correction is appended to that error. The remaining notes become warnings.
         let errors =
             errors.into_iter().map(|error| context.mistakes.append_correction(error)).collect();
         let likely_mistakes = context.mistakes.take_warnings();
@@ -104,7 +105,8 @@ impl Field<'_> {
         let errors_before = self.recorded_error_count();
         match read(self) {
             Ok(value) => Ok(Some(value)),
-            // An error about a whole map or list is dropped if one of its entries had an error, which probably caused it.
+            // The error is about this whole map or list, and `read` has already recorded an error in one of its entries. The error about
+            // the whole is probably just a consequence, so it is dropped.
             Err(error)
                 if error.location == self.location
                     && self.recorded_error_count() > errors_before =>

@@ -4,7 +4,7 @@
 
 pub const JSON_SCHEMA: &str = include_str!("json_schema/pgoutbox.schema.json");
 
-// The schema covers all Cargo features, so it only matches a parser that has them.
+// The schema includes the settings for AWS and Cassandra, which the parser accepts only in a build with those features.
 #[cfg(test)]
 #[cfg(all(feature = "aws", feature = "cassandra"))]
 mod tests;

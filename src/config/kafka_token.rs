@@ -1,7 +1,7 @@
 //! Parses the settings that say how a Kafka sink obtains its tokens for SASL OAUTHBEARER.
 //!
-//! The settings use librdkafka's property names. The relay fetches the tokens itself, because librdkafka would need
-//! libcurl, so these properties are removed before the others are passed to librdkafka.
+//! The settings use librdkafka's property names. librdkafka would need libcurl to fetch tokens, so the relay fetches them
+//! itself. The token properties are therefore removed before the sink's other properties are passed to librdkafka.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -76,7 +76,7 @@ pub(super) fn extract_token_settings(
             .ok_or_else(|| field.invalid(&format!("needs the property `{PREFIX}{name}`")))
     };
 
-    // The prefix also matches the alias `sasl.mechanisms`.
+    // `starts_with` finds both `sasl.mechanism` and its alias `sasl.mechanisms`. The value is mutable, because it is replaced for MSK.
     let mechanism = properties.iter_mut().find(|(name, _)| name.starts_with("sasl.mechanism"));
     let mechanism = mechanism.map(|(_, mechanism)| mechanism);
     if iam.is_some() && mechanism.as_deref().map(Secret::expose) != Some("AWS_MSK_IAM") {

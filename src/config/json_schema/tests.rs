@@ -57,6 +57,7 @@ fn all_closed_maps(node: &Value) -> BTreeSet<BTreeSet<String>> {
 /// `nodes` are the parts of the whole `schema` that describe `field`.
 fn assert_schema_matches_parser(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
     let nodes = Vec::from_iter(nodes.iter().flat_map(|node| resolve_subschemas(schema, node)));
+    // These are the keys and choices that the parser has recorded, by the path of each YAML value, such as `source.postgres`.
     let recorded = &field.context.annotations;
     let path = &field.path;
 
@@ -105,9 +106,11 @@ fn the_schema_has_the_parsers_keys_and_choices() {
         let file = yaml::parse(&sample, &context).unwrap();
         root::parse_config(&file).unwrap();
         assert_schema_matches_parser(&schema, &[&schema], &file);
+        // Collect the set of allowed keys of each map that the parser has read in this sample.
         parsed_maps.extend(context.annotations.keys.take().into_values().map(BTreeSet::from_iter));
     }
     assert_eq!(all_closed_maps(&schema), parsed_maps, "the samples must reach every map");
+    // The schema must also name every metric that an alert rule can use.
     for metric in AlertMetric::all() {
         assert!(JSON_SCHEMA.contains(&format!("\"pgoutbox_{}\"", metric.name())), "{metric:?}");
     }
