@@ -57,7 +57,10 @@ impl Config {
         warnings
     }
 
-    /// Warns if a change in the schema registry can change the bytes of Avro keys, and with them their partitions.
+    /// Warns if a change in the schema registry can move Avro keys to other partitions.
+    ///
+    /// With `avro.key.shared`, a topic without its own subject in the registry borrows the schema ID of the other topics. The ID is part
+    /// of the key's bytes, which determine the partition, and it can change once the topic gets its own subject.
     fn unstable_keys_warning(&self) -> Option<ConfigWarning> {
         let mut avro_configs = self.routes.iter().flat_map(|route| &route.avro);
         if !avro_configs.any(AvroConfig::has_unstable_key) {
@@ -94,7 +97,7 @@ pub fn is_variable_name(name: &str) -> bool {
         && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'))
 }
 
-/// Whether `text` is a default column, or is named like a column.
+/// Whether `text` is one of the [`DEFAULT_COLUMNS`], or an identifier that ends in `_id`, `_key` or `_type`.
 pub(super) fn looks_like_column(text: &str) -> bool {
     let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let has_usual_suffix = ["_id", "_key", "_type"].iter().any(|suffix| text.ends_with(suffix));
@@ -106,11 +109,13 @@ fn templates_by_setting(route: &RouteConfig) -> impl Iterator<Item = (String, &T
     let target = match &route.target {
         TargetConfig::Topic { topic, key, rules } => {
             // The setting is `topic`, `subject` or `path`, depending on the sink.
-            vec![(rules.word, Some(topic)), ("key", key.as_ref())]
+            let destination_setting = rules.word;
+            vec![(destination_setting, Some(topic)), ("key", key.as_ref())]
         }
         TargetConfig::Exchange { exchange, routing_key } => {
             vec![("exchange", Some(exchange)), ("routing_key", Some(routing_key))]
         }
+        // The route drops its events.
         TargetConfig::Nowhere => Vec::new(),
     };
     let target =

@@ -1,5 +1,7 @@
 //! Parses `source.postgres.messages`, which selects the logical messages that are events, by their prefix. An
 //! application writes them to the WAL with `pg_logical_emit_message`, and so needs no outbox table.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, and `read` parses an optional one.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +14,8 @@ pub const MAX_MESSAGE_PREFIX_BYTES: usize = 255;
 /// The settings for the logical messages with one prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogicalConfig {
-    /// The roles and the ordering key of the messages. They are treated as the rows of a table whose name is the prefix
-    /// and whose schema is empty.
+    /// The column roles and the ordering key of the messages. The relay treats the messages as the rows of a table, so `table.table`
+    /// holds the prefix, and `table.schema` is empty.
     pub table: TableConfig,
     pub content: LogicalContent,
 }

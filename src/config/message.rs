@@ -3,6 +3,9 @@
 //!
 //! A `Field` is one YAML value, and `Fields` are the entries of a map. Their method `read` parses an optional key,
 //! `read_or` also takes a default as YAML text, and `need` returns a key that must be present.
+//!
+//! A `TemplateText` is text with placeholders such as `${aggregate_id}`, which are filled from each row. A setting that names a column
+//! is stored as a template that has only that column's placeholder.
 
 use super::cloudevents::{self, CloudEventsConfig, CloudEventsMode};
 use super::converters::{self, ConvertersConfig};

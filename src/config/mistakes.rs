@@ -1,8 +1,8 @@
 //! Collects the configuration values that are valid as written but probably mean something else, such as `$NAME`
 //! instead of `${env:NAME}`.
 //!
-//! Only the parsers of the YAML fields see a value before `${…}` is substituted, so they record these mistakes, and
-//! [`Config::warnings`] reports them. If the same value turns out to be invalid, its error gets the correction instead.
+//! Such a mistake is visible only before `${…}` is substituted, so it is recorded during parsing, and [`Config::warnings`] reports it
+//! later. If the same value turns out to be invalid, there is no warning, and the suggested correction is appended to the error instead.
 //!
 //! [`Config::warnings`]: super::Config::warnings
 
@@ -20,7 +20,8 @@ pub(super) struct LikelyMistake {
     pub(super) advice_if_literal: Option<String>,
 }
 
-/// The likely mistakes in one file. Each location has at most one, so that a YAML alias does not repeat a warning.
+/// The likely mistakes in one file, by line and column. A value that YAML aliases reuse is parsed several times, but always has the same
+/// location, so it yields only one warning.
 #[derive(Debug, Default)]
 pub(super) struct LikelyMistakes(RefCell<BTreeMap<Location, LikelyMistake>>);
 

@@ -1,5 +1,7 @@
 //! Parses the `monitor` section. The monitor periodically queries PostgreSQL over an SQL connection, to report the
 //! slot's lag and to forecast when the WAL will reach its limit or fill its disk.
+//!
+//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +11,7 @@ use super::field::{EIB, Field, MIB};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MonitorConfig {
-    /// How often to check the slot, and the publication's coverage.
+    /// How often to check the slot, and whether the publication still streams the rows and columns that the relay needs.
     pub interval: Duration,
     /// Whether to monitor the server's other replication slots as well as the relay's own.
     pub all_slots: bool,
@@ -30,6 +32,7 @@ pub(super) fn parse_monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigEr
     let fields =
         field.map_with_keys(&["interval", "all_slots", "wal_volume_size", "wal_volume_path"])?;
     let min_interval = Duration::from_millis(100);
+    // The size may be from 1 MiB to 1 EiB.
     let size = fields.read("wal_volume_size", |field| field.bytes_between(MIB, EIB))?;
     let path = fields.read("wal_volume_path", Field::non_empty_text)?;
     let wal_volume = match (size, path) {

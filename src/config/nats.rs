@@ -2,6 +2,8 @@
 //!
 //! Subjects and headers can contain values from rows. The rules here keep such a value from addressing a system
 //! subject or setting a header that controls the server.
+//!
+//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 #![cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the sink reads the settings"))]
 
@@ -60,7 +62,7 @@ pub struct CreateStream {
 
 /// The rules for this sink's destinations, which are subjects. A NATS message has no key.
 pub(super) static SUBJECT_RULES: NameRules = NameRules {
-    // This is the YAML key in a route, and the term in messages.
+    // A route names its destination under this YAML key, and error messages call a destination by the same word.
     word: "subject",
     requirement: "at most 512 bytes of non-empty tokens separated by `.`, without whitespace, `*` or `>`, and not \
                   beginning with `$` or `_`",
@@ -68,8 +70,9 @@ pub(super) static SUBJECT_RULES: NameRules = NameRules {
     // Column values are inserted unchanged.
     escape: None,
     has_key: false,
-    // A route without a subject gets the source's default destination.
+    // A route without a subject gets the default destination for its database, such as `outbox.event.${aggregate_type}`.
     default: None,
+    // This parses a route's `subject`, and checks its literal text with `is_valid`.
     read: |field| {
         let template = target::parse_destination_name(field)?;
         SUBJECT_RULES.check(field, template)
@@ -115,13 +118,14 @@ pub(super) fn parse_nats(field: &Field<'_>) -> Result<NatsConfig, ConfigError> {
     ])?;
     let (tls, tls_first) = fields.read("tls", parse_tls)?.unzip();
     Ok(NatsConfig {
-        // "unset" is a placeholder, with which `config validate` continues after an error.
+        // If `servers` is missing or invalid, `config validate` continues with the dummy value "unset" to find further errors.
         servers: fields.require("servers", "unset", parse_servers)?,
         login: parse_login(&fields)?,
         tls,
         tls_first: tls_first.unwrap_or(false),
         inbox_prefix: fields.read_or("inbox_prefix", "_INBOX", |field| {
             field.valid_text("must be a subject without wildcards", |prefix| {
+                // Unlike an event's subject, a reply subject may begin with `_`.
                 is_valid_subject(prefix.trim_start_matches('_'))
             })
         })?,

@@ -1,5 +1,7 @@
 //! Parses the settings that tell the relay what to do with an event that cannot be delivered: a route's `refused`,
 //! `dead_letter` and `unroutable`, and the limits in the top-level `parking` section.
+//!
+//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use super::field::{Field, Fields, MIB, PIB};
 use super::target::parse_dead_letter_target;
@@ -37,7 +39,8 @@ impl RejectionPolicy {
 pub struct ParkingConfig {
     pub max_events: usize,
     pub max_bytes: u64,
-    /// An event that itself causes this many rejections becomes a dead letter. `None` is no limit.
+    /// The number of rejections after which an event becomes a dead letter. Only rejections that the event itself causes count, so an
+    /// outage does not. `None` is no limit.
     pub max_attempts: Option<u32>,
 }
 
@@ -50,6 +53,7 @@ pub(super) fn parse_rejection_policy(
     let dead_letter_field = fields.get("dead_letter");
     // Naming a dead-letter destination implies the policy `dead_letter`.
     let default = if dead_letter_field.is_some() { "dead_letter" } else { "park" };
+    // `choice` takes pairs of an allowed word and the value to return for it. Here, the value is the word itself.
     let policies = ["park", "halt", "drop", "dead_letter"].map(|policy| (policy, policy));
     let policy = fields.read_or("refused", default, |field| field.choice(&policies))?;
     match (policy, dead_letter_field) {
@@ -82,8 +86,11 @@ pub(super) fn parse_drops_unroutable(
     fields.read_or("unroutable", "keep", |field| field.choice(&[("keep", false), ("drop", true)]))
 }
 
-/// Parses the `parking` section. The limits are lower for Cassandra, which keeps all parked events in one partition,
-/// where a read may have to skip a range tombstone between any two of them.
+/// Parses the `parking` section.
+///
+/// The limits are lower for Cassandra, which keeps all parked events in one partition. Deleting events there leaves range tombstones,
+/// which are deletion markers that reads must scan. There can be a tombstone between any two remaining events, so limiting the events
+/// also limits the tombstones.
 pub(super) fn parse_parking(
     field: &Field<'_>,
     is_cassandra: bool,

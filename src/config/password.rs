@@ -1,5 +1,7 @@
 //! Parses `password`, `password_command` and `aws_iam`, the mutually exclusive ways to supply a password. The parsers of
 //! the databases and the brokers share this module.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `get` returns a key's value if it is present, and `read` also parses it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +20,7 @@ pub enum PasswordSource {
     /// The password is an IAM authentication token for Amazon RDS. This applies only to PostgreSQL.
     RdsIam {
         iam: AwsIam,
-        /// The signed token for each host and port. The map is empty until a connection attempt signs them.
+        /// The signed token for each host and port. The map is empty after parsing, and is filled in for a connection attempt.
         tokens: BTreeMap<(String, u16), Secret>,
     },
 }
@@ -58,14 +60,15 @@ pub(super) fn parse_password(fields: &Fields<'_>) -> Result<Option<PasswordSourc
 
 /// Parses a secret. If the value is exactly one `${file:PATH}`, it also returns that file's path.
 ///
-/// The caller must then read the file again whenever it needs the secret. The file is therefore removed from the
-/// watched files, so that rotating the secret does not reload the relay.
+/// The caller must then read the file again whenever it needs the secret. The relay normally watches every referenced file, and
+/// reloads when one changes. This file is removed from the watched files, because rotating its secret needs no reload.
 pub(super) fn parse_secret_and_path(
     field: &Field<'_>,
 ) -> Result<(Secret, Option<PathBuf>), ConfigError> {
     let secret = field.secret()?;
     let path =
         field.unexpanded_text()?.strip_prefix("${file:").and_then(|rest| rest.strip_suffix('}'));
+    // Another `}` means that the first reference ends earlier, as in `${file:a}${file:b}`.
     let is_single_reference = path.is_some_and(|path| !path.contains('}'));
     if !is_single_reference {
         return Ok((secret, None));

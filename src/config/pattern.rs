@@ -23,12 +23,14 @@ const UNSUPPORTED_FEATURES: [(&str, &str, &str); 4] = [
     ("(?>", "has an atomic group", "write `(?:…)`"),
 ];
 
-/// Compiles the field's text as `[whole, part]`, within the memory limit for the expressions of one file.
+/// Compiles the text of a YAML value as `[whole, part]`. Also fails if the compiled expressions of the configuration file together
+/// exceed their memory limit.
 pub(super) fn parse_regex(field: &Field<'_>) -> Result<[Regex; 2], ConfigError> {
     field.context.regexes.get_or_compile(field.text()?).map_err(|reason| field.invalid(&reason))
 }
 
-/// Compiles `pattern` as `[whole, part]`, without that limit on the file's total. The error explains the problem.
+/// Compiles `pattern` as `[whole, part]`, without counting it toward a configuration file's memory limit. The error is a message for
+/// the user.
 pub(crate) fn compile(pattern: &str) -> Result<[Regex; 2], String> {
     add_anchored_form(pattern, Regex::new(pattern))
 }
@@ -94,8 +96,10 @@ impl Rename {
         })
     }
 
-    /// Returns this rule's part of [`super::TemplateText::stable_encoding`]. A resend stores a hash of that text to
-    /// detect changed routes, so the format must never change.
+    /// Describes this rule as text, for inclusion in [`super::TemplateText::stable_encoding`], which describes a route's template.
+    ///
+    /// An unfinished resend stores a hash of those descriptions to detect that the routes have changed. The format must never change, or
+    /// an upgrade would look like a change of the routes.
     pub(super) fn stable_encoding(&self) -> String {
         let pieces = self.replacement.iter().map(|piece| match piece {
             ReplacementPiece::Literal(text) => format!("Literal({text:?})"),
@@ -253,6 +257,7 @@ mod tests {
             ("(?<kind>.*)Event", "events.${kind}", "Order", "Order"),
             ("order", "x", "order-line", "order-line"),
             ("a|ab", "x", "ab", "xb"),
+            // Group 2 is empty. There is no group 10, so `$10` is group 1 followed by `0`.
             ("(a)(b)?.*", "$1$2$10", "ac", "aa0"),
             ("(?i)ORDER", r"o\.$0", "Order", "o.Order"),
         ] {
@@ -262,6 +267,7 @@ mod tests {
 
     #[test]
     fn invalid_patterns_and_replacements_get_helpful_errors() {
+        // Each case is a `regex` and a `replace`. It yields one line of the snapshot, which begins with the error's line and column.
         let cases = [
             ("(?!test).*", "x"),
             (r"(.)\1", "x"),

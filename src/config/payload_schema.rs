@@ -3,6 +3,9 @@
 //! A schema comes from a local file, which is compiled here, or from a Confluent or Apicurio registry, from which
 //! `net::registry::load` fetches it later. A *subject* is the registry's name for a series of schema versions. The
 //! *framing* is the way in which a record carries its schema's ID: in a prefix, in a header, or not at all.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
+//! also takes the key's default as YAML text.
 
 use std::sync::Arc;
 
@@ -15,7 +18,7 @@ use crate::schema::{
     Subjects,
 };
 
-/// The ID of a schema from a file whose ID is never written to a record.
+/// The dummy ID of a schema from a local file for which no `id` is configured. It is never written to a record.
 const UNUSED_SCHEMA_ID: u32 = 0;
 
 #[derive(Clone, Debug)]
@@ -27,7 +30,7 @@ pub struct RegistryConfig {
 
 #[derive(Clone, Debug)]
 pub struct JsonSchemaConfig {
-    /// The registry, the subject and the version, in which `None` is the latest. A schema from a file has none of these.
+    /// The schema's `(registry, subject, version)`, where a version of `None` is the latest. The field is `None` for a schema from a file.
     pub registered: Option<(RegistryConfig, String, Option<u32>)>,
     /// Whether the keyword `format`, such as `date-time`, is enforced.
     pub checks_formats: bool,
@@ -49,7 +52,8 @@ pub struct AvroConfig {
     pub version: Option<u32>,
     /// The compiled schema from a local file, if one is configured.
     pub file: Option<Arc<AvroSchema>>,
-    /// Whether a topic without a subject uses the schema that the other topics have in common.
+    /// Whether a topic that has no subject of its own in the registry uses the *shared schema*, which is the one that the subjects of the
+    /// route's other topics have in common.
     pub is_shared: bool,
     /// The compiled schemas. Without a local file, this is `None` until they are loaded from the registry.
     pub subjects: Option<Arc<Subjects>>,
@@ -63,15 +67,16 @@ impl AvroConfig {
         self.registry.is_some() && (has_subject_per_topic || uses_latest_version)
     }
 
-    /// Whether the bytes of a key change when its topic stops using the shared schema and gets its own subject. That
-    /// happens if the key's prefix has Apicurio's global ID, which is the only kind of ID that differs for equal schemas.
+    /// Whether the bytes of a key, and thus its partition, can change when its topic stops using the shared schema and gets its own subject.
+    ///
+    /// That happens if the key's prefix has Apicurio's global ID, which differs between subjects even if their schemas are equal.
+    /// Confluent's IDs and Apicurio's content IDs are the same for equal schemas.
     pub(super) fn has_unstable_key(&self) -> bool {
-        self.part == RecordPart::Key
-            && self.is_shared
-            && self.subject.is_none()
-            && matches!(self.framing, Framing::Confluent | Framing::Apicurio)
-            && self.id_type == IdType::Global
-            && self.registry.as_ref().is_some_and(|it| it.group.is_some())
+        let may_use_shared_schema = self.is_shared && self.subject.is_none();
+        let has_id_in_prefix = matches!(self.framing, Framing::Confluent | Framing::Apicurio);
+        let uses_apicurio_api = self.registry.as_ref().is_some_and(|it| it.group.is_some());
+        let uses_global_id = uses_apicurio_api && self.id_type == IdType::Global;
+        self.part == RecordPart::Key && may_use_shared_schema && has_id_in_prefix && uses_global_id
     }
 
     /// Whether the running relay loads new versions of the subject automatically. It never does for keys, which a new
@@ -134,7 +139,8 @@ pub(super) fn parse_avro(
     let fields =
         field.map_with_keys(&["registry", "group", "framing", "id_type", "key", "value"])?;
     let registry = parse_registry(&fields)?;
-    // HTTP paths and NATS subjects are also a `Topic`, but only Kafka's topics have message keys.
+    // `topic` is the template of the Kafka topic, or `None` for another kind of destination. `TargetConfig::Topic` also represents HTTP
+    // paths and NATS subjects, which are told apart by having no message key.
     let topic = match target {
         TargetConfig::Topic { topic, rules, .. } if rules.has_key => Some(topic),
         _ => None,
@@ -155,8 +161,9 @@ pub(super) fn parse_avro(
         let part_fields =
             field.map_with_keys(&["subject", "version", "file", "references", "id", "shared"])?;
 
-        // Some combinations require one more key. This is that key, with the rest of the error message.
-        let required = match (&registry, part) {
+        // Depending on the registry, the sink and the framing, one of these optional settings is required. Each arm gives the name of
+        // that setting, and the end of the error message to show if it is missing.
+        let required_setting = match (&registry, part) {
             (Some(_), _) if topic.is_none() => Some(("subject", "because this sink has no topics")),
             (Some(_), RecordPart::Key) => {
                 Some(("version", "because a new version can move keys to other partitions"))
@@ -169,7 +176,7 @@ pub(super) fn parse_avro(
             }
             _ => None,
         };
-        if let Some((key, why)) = required
+        if let Some((key, why)) = required_setting
             && part_fields.get(key).is_none()
         {
             return Err(field.invalid(&format!("needs `{key}`, {why}")));
@@ -229,7 +236,7 @@ fn find_avro_conflict(
         (_, Some(Converter::JsonWithSchema)) => {
             "cannot be combined with the converter `json_with_schema`"
         }
-        // The converter writes precise decimals in Base64, which the Avro encoder could mistake for decimal digits.
+        // Kafka Connect's JSON converter writes precise decimals in Base64, which the Avro encoder could mistake for decimal digits.
         (_, Some(Converter::Json)) if message.converters.types.decimals == Decimals::Precise => {
             "needs `decimals: string` in `converters`"
         }
@@ -276,16 +283,16 @@ fn parse_registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigE
     let parsed = fields.read("registry", |field| parse_endpoint(field, example_url))?;
     let endpoint = match (parsed, fields.get("registry")) {
         (Some(endpoint), _) => endpoint,
-        // The URL is invalid or unresolved, but `config validate` continues. It uses a placeholder for the kind of
-        // registry that the other keys imply, so that they cause no further errors.
+        // The URL is invalid or unresolved, but `config validate` continues. It gets a dummy URL, which looks like Apicurio's if the
+        // other settings require Apicurio. Those settings would otherwise be reported as errors too.
         (None, Some(_)) => {
             let framing_name = fields.get("framing").and_then(|field| field.unexpanded_text().ok());
             let is_apicurio = fields.get("group").is_some()
                 || fields.get("id_type").is_some()
                 || framing_name.is_some_and(|name| name.starts_with("apicurio"));
             let url = if is_apicurio { "http://unset/apis/registry/v2" } else { "http://unset" };
-            // The second argument is the example URL for error messages.
-            parse_endpoint(&fields.field.default_field("registry", url)?, url)?
+            let dummy_field = fields.field.default_field("registry", url)?;
+            parse_endpoint(&dummy_field, /* example_url */ url)?
         }
         (None, None) => {
             reject_keys(fields, &["group"], "requires `registry`")?;
@@ -329,7 +336,8 @@ fn compile_local_schema<S>(
 fn local_subject(schema: Schema, id: u32, framing: Framing) -> Arc<Subjects> {
     let version = SchemaVersion::new(schema, id, framing);
     let loads_new_versions = false;
-    Subjects::single("", [version].into(), loads_new_versions).into()
+    let subject_name = "";
+    Subjects::single(subject_name, [version].into(), loads_new_versions).into()
 }
 
 /// Fails with `requirement` at the first of `keys` that is present.
