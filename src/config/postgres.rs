@@ -12,7 +12,8 @@ use super::{
     TablePattern, TrialSource, logical, shard, table,
 };
 
-/// The upper limit of the setting `gather`. The WAL reader does no other work for the slot during that delay.
+/// The upper limit of the setting `gather`, which is how long the WAL reader pauses to let a batch of events accumulate. The pause must
+/// be short, because the reader does no other work for the slot during it.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The WAL reader's batching delay with `gather: auto`.
 const AUTO_BATCH_DELAY: Duration = Duration::from_millis(8);
@@ -85,8 +86,8 @@ pub struct PostgresConfig {
     pub receipt_retention: Duration,
     /// The table data that the background audit may read, in bytes per hour.
     pub audit_budget: usize,
-    /// Whether shapes must include how each column is declared in the catalog. Routes with Kafka Connect converters
-    /// need that to choose an encoding.
+    /// Whether the relay must also look up each column's declaration in PostgreSQL's catalog. Routes that imitate Kafka Connect's
+    /// converters need it to choose the column's encoding.
     pub needs_declarations: bool,
     /// How a trial or `pgoutbox tail` reads the source. It is `None` for a relay with a configuration file.
     pub trial: Option<TrialSource>,
@@ -115,8 +116,8 @@ pub enum WalBudget {
 /// Whether the relay stores a receipt for each event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptMode {
-    /// `init` creates the receipt tables, unless another publication would include them, which could break its
-    /// logical replication subscribers.
+    /// Receipts are stored if `pgoutbox init` has created their tables. It does so unless another application's publication would include
+    /// the tables, because unexpected tables could break that publication's subscribers.
     Auto,
     On,
     Off,
@@ -142,15 +143,16 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
     let limits = SizeLimits::read(&fields)?;
     let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
     let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
-    // An invalid `slot` must not count as an absent one. With `require`, `config validate` continues after the error
-    // with the placeholder "unset", as it does for `url` below.
+    // `config validate` continues after errors. If it treated an invalid `slot` as absent, it would also reject every setting that needs
+    // a slot. `require` makes it continue with the dummy value "unset" instead. The same method supplies a dummy `url` below.
     let slot = match fields.get("slot") {
         Some(_) => Some(fields.require("slot", "unset", parse_slot_name)?),
         None => None,
     };
 
-    // Reject settings that conflict with a table's `schedule`.
-    if let Some(reason) = super::schedule::find_conflict(&tables, &patterns, slot.is_some()) {
+    // Reject settings that conflict with a table's `schedule`, which names a second table that holds events until they are due.
+    let has_slot = slot.is_some();
+    if let Some(reason) = super::schedule::find_conflict(&tables, &patterns, has_slot) {
         return Err(fields.need("tables")?.invalid(&reason));
     }
     if mode == SourceMode::Table {
@@ -172,6 +174,7 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         // `config::root` sets this once it has parsed the routes.
         needs_declarations: false,
         trial: None,
+        // The configured names are kept, because each shard's slot and publication are derived from them.
         sharding: Sharding { set_name: slot.clone(), publication: publication.clone(), ..sharding },
         url: fields
             .require("url", "postgres://unset@unset/unset", Field::non_empty_text)
@@ -197,7 +200,7 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         messages,
         limits,
         batch_delay: fixed_batch_delay.unwrap_or(AUTO_BATCH_DELAY),
-        // Each poll is a batch already.
+        // In polling mode, each query already yields a batch of events, so the sink need not wait to form one.
         batches_adaptively: fixed_batch_delay.is_none() && mode == SourceMode::Wal,
         wal_sender_timeout: fields
             .read("wal_sender_timeout", |field| field.duration_at_least(min_wal_sender_timeout))?,
@@ -282,7 +285,7 @@ impl PostgresConfig {
     pub fn without_stored_state(&self, trial: TrialSource) -> Self {
         let mut source = self.clone();
         source.mode = match trial {
-            // A preview only queries the tables, and the other trials stream from a temporary slot.
+            // A preview is a trial that only runs read-only queries on the tables. The other trials stream from a temporary slot.
             TrialSource::Preview(_) => SourceMode::Table,
             TrialSource::Ordinary | TrialSource::CopyOfSlot(_) => SourceMode::Wal,
         };
@@ -313,7 +316,7 @@ impl PostgresConfig {
             return Some(exact);
         }
 
-        // A schedule table has the columns of an outbox, but its rows are not events yet.
+        // A pattern never applies to a schedule table, whose rows are future events that must not be sent yet.
         let pattern = self.patterns.iter().find(|pattern| {
             pattern.matches(schema, table) && !super::is_schedule_table(schema, table)
         })?;

@@ -30,8 +30,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct RabbitMqConfig {
-    /// The servers of one cluster, which are tried in turn. There is at least one. The sink's `username` and a fixed
-    /// `password` have already replaced those in the URLs.
+    /// The servers of one cluster, which are tried in turn. There is at least one. The sink's `username` has already replaced the
+    /// one in each URL. So has its `password` if that is *fixed*, which means that it does not come from a file or a command.
     pub servers: Vec<AmqpUrl>,
     /// The source from which each connection gets its password. With `None`, it uses the one in the server's URL.
     pub password: Option<PasswordSource>,
@@ -81,7 +81,7 @@ pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, Config
     // Errors about the URL point to the whole section if the key is missing.
     let url = fields.get("url").unwrap_or(field);
     let password = parse_password(&fields)?;
-    // "amqps://unset" is a placeholder, with which `config validate` continues after an error.
+    // If `url` is missing or invalid, `config validate` continues with the dummy value "amqps://unset" to find further errors.
     let servers = fields
         .require("url", "amqps://unset", |url| parse_servers(url, &fields, password.as_ref()))?;
     let Some(first_server) = servers.first() else {
@@ -104,7 +104,8 @@ pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, Config
     {
         return Err(tls.invalid("needs a `url` that begins with `amqps://`"));
     }
-    if sasl == Sasl::External && tls.identity.is_none() {
+    let has_client_certificate = tls.identity.is_some();
+    if sasl == Sasl::External && !has_client_certificate {
         let requirement = "uses client certificate authentication, which requires `tls.cert_file` and \
              `tls.key_file`";
         return Err(fields.get("sasl").unwrap_or(url).invalid(requirement));

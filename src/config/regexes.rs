@@ -13,7 +13,7 @@ use super::pattern::add_anchored_form;
 /// An expression of up to this compiled size does not count toward the total, so a file may have thousands of them.
 const SMALL_REGEX_BYTES: usize = 256 * KIB;
 
-/// The largest size limit to try for one expression. It is the next power of two above the `regex` crate's default.
+/// The largest size limit to try for one expression. It is the next power of two above the `regex` crate's default of 10 MiB.
 const MAX_REGEX_BYTES: usize = 16 * MIB;
 
 /// The total size of the large expressions above which a warning is logged.
@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn only_distinct_large_expressions_count_toward_the_limit() {
-        // There is room for exactly one expression of the size of `\w{8}`. `Order\w+` is small.
+        // `\w{8}` counts as `2 * SMALL_REGEX_BYTES`, which is exactly the room that is left. Its repetition comes from the cache, and
+        // `Order\w+` is too small to count, so only a second large expression exceeds the limit.
         let regexes = RegexCache {
             total_bytes: Cell::new(MAX_TOTAL_BYTES - 2 * SMALL_REGEX_BYTES),
             ..RegexCache::default()

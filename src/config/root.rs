@@ -11,7 +11,8 @@ use super::{
     is_plain_name, monitor, parking, route, show, sink, source,
 };
 
-/// The relay's `application_name` is `pgoutbox:<name>`, which PostgreSQL truncates to 63 bytes.
+/// The maximum length of the relay's name. PostgreSQL truncates the `application_name` `pgoutbox:<name>` to 63 bytes, of which the prefix
+/// takes 9.
 const MAX_NAME_BYTES: usize = 54;
 
 /// Parses the whole file. The caller fills in `file`, `shard_flag`, `watched_files` and `likely_mistakes`.
@@ -32,14 +33,15 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         "alerts",
     ])?;
 
-    // The YAML is a placeholder, with which `config validate` continues if the source is missing or invalid.
+    // `config validate` continues after an error, to report all of them. If `source` is missing or invalid, it uses this dummy YAML.
     let source = fields.require(
         "source",
         "{postgres: {url: postgres://unset@unset/unset, slot: unset}}",
         source::parse_source,
     )?;
-    // Only Cassandra has a consumer group. It always stores its position, whereas PostgreSQL needs `slot` for that.
+    // Only a Cassandra source has a consumer group.
     let is_cassandra = source.group().is_some();
+    // With Cassandra, the relay's position always survives a restart. With PostgreSQL, it does only if `slot` is set.
     let has_durable_position = source.postgres().is_none_or(|it| it.slot.is_some());
     let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |field| {
         sink::parse_sinks(field, has_durable_position)
@@ -87,24 +89,28 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
 
     match &mut config.source {
         SourceConfig::Postgres(source) => {
-            // The reader's automatic batching delay counts toward `max_delay`.
+            // `max_delay` limits the total time for which an event may wait to be batched. If the relay chooses the WAL reader's part of that
+            // wait (`gather: auto`), it must stay within the total.
             if source.batches_adaptively {
                 source.batch_delay = source.batch_delay.min(config.max_delay);
             }
-            // Kafka Connect's encodings depend on how each column is declared.
+            // A route that imitates Kafka Connect's converters encodes each column according to its declaration in PostgreSQL's catalog, so
+            // the source must look the declarations up.
             source.needs_declarations =
                 config.routes.iter().any(|route| route.message.converters.is_used());
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            // A sweep for late rows repeats events on purpose, so a receiver must not discard them as duplicates.
+            // A sweep for late rows sends some events again on purpose. If a receiver discards duplicates, those events need an extra header
+            // that distinguishes them from their first delivery.
             source.adds_sweep_header = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
         }
     }
 
-    // Shards that share a file listen on consecutive HTTP ports.
+    // Shards that share a file listen on consecutive HTTP ports, so add this shard's offset. The port that was just parsed has none yet.
     let previous_offset = 0;
     config.replace_port_offset(previous_offset, config.source.sharding().port_offset);
+    // Remove the alert rules whose metric exists only for the other database.
     config.alerts.rules.retain(|rule| rule.metric.applies_to_source(is_cassandra));
     Ok(Config { redacted_yaml: show::render_redacted_yaml(root), ..config })
 }

@@ -2,8 +2,8 @@
 //! The router uses the first route that matches an event.
 //!
 //! Many settings are *templates*, such as `outbox.event.${aggregate_type}`, which are filled from the event's row. A
-//! template has its location in the file, or `Location::default()` if it is a default. In a message's headers and
-//! content, a template without a location is optional: the table may lack its columns.
+//! template that the user wrote has its line and column in the file. A built-in one has *no location*, which is `Location::default()`.
+//! For a message's headers and content, having no location also marks a template as optional: the table may lack the columns that it uses.
 //!
 //! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text.
 
@@ -25,7 +25,7 @@ use crate::schema::{RecordPart, Subjects};
 /// headers and about thirty CloudEvents attributes.
 const MAX_HEADERS: usize = 200;
 
-/// The router indexes routes by a `u16`, and reserves one value.
+/// The router indexes routes by a `u16`, and reserves `u16::MAX` for dead letters.
 const MAX_ROUTES: usize = 65_535;
 
 /// The defaults of a route that depend on the source database.
@@ -85,7 +85,8 @@ pub struct RouteConfig {
     pub avro: Vec<AvroConfig>,
     /// The schema against which payloads are validated.
     pub json_schema: Option<JsonSchemaConfig>,
-    /// The column with the writer's OpenTelemetry trace context. If it is optional, its template has no location.
+    /// The column with the application's OpenTelemetry trace context. With `optional: true`, the template's location is cleared, which
+    /// marks it as one whose column the table may lack.
     pub trace_context: Option<TemplateText>,
     /// What to do with an event that the destination rejects.
     pub refused: RejectionPolicy,
@@ -116,7 +117,10 @@ impl RouteConfig {
     pub fn matches_table(&self, table: &str) -> bool {
         let mut table_conditions =
             self.matches.iter().filter(|condition| condition.tests_table_name());
-        table_conditions.all(|condition| condition.accepts.accepts(table.as_bytes()))
+        table_conditions.all(|condition| {
+            let matcher = &condition.accepts;
+            matcher.accepts(table.as_bytes())
+        })
     }
 
     /// Returns the Avro encoding of the key or of the value, if it has one.
@@ -153,14 +157,16 @@ impl RouteConfig {
     /// Returns the roles and columns that a table must have for this route. Each item has the name, the location of the
     /// setting that uses it, and whether its value decides the event's route or destination.
     pub fn required_columns(&self) -> impl Iterator<Item = (&str, Location, bool)> {
-        // Each template is paired with whether it decides the destination. That of a dead letter does not count.
+        // `TargetConfig::templates` pairs each template with whether it decides the destination. The flag is cleared for the dead-letter
+        // target, which has no influence on where an event is normally sent.
         let dead_letter = self.dead_letter().map(TargetConfig::templates).unwrap_or_default();
         let dead_letter = dead_letter.into_iter().map(|(template, _)| (template, false));
         let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());
-        let conditions =
-            conditions.map(|condition| (condition.column.as_str(), condition.location, true));
+        let decides_route = true;
+        let conditions = conditions
+            .map(move |condition| (condition.column.as_str(), condition.location, decides_route));
 
-        // Headers and content never decide the destination. Their templates are optional if they have no location.
+        // Headers and content never decide the destination. Those without a location are left out, because their columns are optional.
         let headers = self
             .headers
             .iter()
@@ -223,7 +229,9 @@ pub(super) fn parse_routes(
     }
 }
 
-/// Parses the list of routes in file order, and rejects a route that follows one that matches every event.
+/// Parses the list of routes in file order. A route that follows a catch-all route is unreachable, and is rejected.
+///
+/// `config validate` records an error and continues, to report all errors at once. Every other command fails at the first one.
 fn parse_route_list(
     field: &Field<'_>,
     sinks: &[DeclaredSink],
@@ -240,7 +248,7 @@ fn parse_route_list(
         let errors_before = item.recorded_error_count();
         let route = item.read_or_record_error(|item| parse_route(item, sinks, defaults))?;
         let matches_all = route.as_ref().is_some_and(|it| it.matches.is_empty());
-        // `config validate` continues after errors. A route may then lack conditions only because they were invalid.
+        // An invalid `match` is skipped once its error is recorded. The route then has no conditions, but was not meant as a catch-all.
         let is_valid = item.recorded_error_count() == errors_before;
         catch_all_location = (matches_all && is_valid).then_some(item.location);
         routes.extend(route);
@@ -319,7 +327,8 @@ fn parse_route(
     })
 }
 
-/// Parses a column name, or `{column: NAME, optional: true}`, whose template is made optional by removing its location.
+/// Parses a column name or `{column: NAME, optional: true}`. For an optional column, the template's location is cleared, so that
+/// [`RouteConfig::required_columns`] leaves it out.
 fn parse_trace_context(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.column_template();

@@ -1,5 +1,7 @@
 //! Parses the test file of `pgoutbox config test`, which `admin::route_test` runs. Each test has a sample row and
 //! expectations about the message that the routes must build from it. docs/testing.md describes the format.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, and `read` parses an optional one.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +15,7 @@ use super::{ConfigError, Location, read_file, text, yaml};
 
 /// The keys that `expect` allows, besides those that name a destination.
 const EXPECT_KEYS: [&str; 6] = ["outcome", "sink", "key", "partition", "headers", "value"];
-/// The valid values of `expect.outcome`. They map to `()`, because they are only validated here.
+/// The valid values of `expect.outcome`. `Field::choice` wants each word paired with a result, which is `()` because none is needed.
 const OUTCOMES: [(&str, ()); 3] = [("delivered", ()), ("dropped", ()), ("undeliverable", ())];
 
 #[derive(Debug)]
@@ -24,7 +26,8 @@ pub struct RouteTest {
     pub table: Option<String>,
     /// The column values of the sample row.
     pub row: Vec<SampleValue>,
-    /// The declared PostgreSQL types, each as a column name and a type name. Those of the test precede those of the file.
+    /// The declared PostgreSQL types, each as a column name and a type name. The test's own `types` come first, followed by the top-level
+    /// `types`, which apply to all tests.
     pub types: Vec<SampleValue>,
     /// The expected properties of the message, such as `topic`. A header has the name `headers.NAME`.
     pub expected: Vec<SampleValue>,
@@ -119,7 +122,8 @@ fn parse_values(map: &Field<'_>) -> Result<Vec<SampleValue>, ConfigError> {
 fn infer_kind(field: &Field<'_>) -> SampleKind {
     match &field.yaml {
         Yaml::List(_) | Yaml::Map(_) => SampleKind::Json,
-        // Only an unquoted scalar can be a boolean or a number. Its text starts exactly where the value does.
+        // Only an unquoted scalar can be a boolean or a number. A quoted scalar's text starts one column after the value's location, because
+        // of the opening quote, so equal locations mean that there are no quotes.
         Yaml::Scalar { text, text_start } if *text_start == Some(field.location) => {
             match text.as_str() {
                 "true" | "false" => SampleKind::Boolean,

@@ -11,7 +11,7 @@ use super::expand::ParseContext;
 use super::field::{Field, Yaml, join_path};
 use super::{ConfigError, Location, yaml};
 
-/// YAML's merge key, which Compose files use. The entries of its maps are merged into the map that contains it.
+/// YAML's merge key, which Compose files use. `<<: *defaults` copies the entries of the map `defaults` into the surrounding map.
 const MERGE_KEY: &str = "<<";
 
 /// A scalar value of a document, with its path and location.
@@ -40,8 +40,10 @@ pub(crate) enum TreeContent {
     Map(Vec<(String, Tree)>),
 }
 
-/// Parses all documents in `text`, which may be embedded in a larger file and begins on its `first_line`. Locations
-/// refer to that file. Unlike in a pgoutbox configuration, tags and duplicate keys are allowed.
+/// Parses all documents in `text`. Unlike in a pgoutbox configuration, YAML tags and duplicate keys are allowed.
+///
+/// `text` may be an excerpt of a larger file. `first_line` is the number of the line on which it begins there, so that locations can
+/// refer to the whole file.
 pub(crate) fn parse_documents(text: &str, first_line: u32) -> Result<Vec<Tree>, ConfigError> {
     let no_files = |_: &Path| Err(io::ErrorKind::NotFound.into());
     let no_env = |_: &str| None;
@@ -160,6 +162,7 @@ impl Tree {
 /// Replaces each `<<` among the `entries` of a map with the entries of the map, or list of maps, that it refers to.
 /// The map's own keys take precedence over merged ones, and earlier merged keys over later ones.
 fn resolve_merge_keys(mut entries: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
+    // A `<<` whose value is a scalar has nothing to merge, and stays an ordinary entry.
     let is_merge = |(key, value): &mut (String, Tree)| key == MERGE_KEY && value.text().is_none();
     let mut sources = Vec::new();
     for (_, source) in entries.extract_if(.., is_merge) {

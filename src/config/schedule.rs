@@ -2,6 +2,8 @@
 //! there, and the relay moves each to the outbox when it is due.
 //!
 //! A schedule table must never be read as an outbox, because its events would be sent early.
+//!
+//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use super::field::Field;
 use super::{ConfigError, TableConfig, TablePattern};
@@ -13,7 +15,8 @@ const MAX_IDENTIFIER_BYTES: usize = 63;
 pub struct ScheduleConfig {
     /// The schedule table's name in the schema `pgoutbox`.
     pub table: String,
-    /// Whether `init` creates the table even if another client's publication would include it.
+    /// Whether `pgoutbox init` creates the table even if another application's publication, such as one `FOR ALL TABLES`, would include it.
+    /// By default it refuses, because that publication's subscribers must first be prepared for the new table.
     pub allows_published: bool,
 }
 
@@ -80,8 +83,8 @@ pub(super) fn find_conflict(
         return Some("has a `schedule`, which requires `source.postgres.slot`".to_owned());
     }
 
-    // No pattern may match a schedule table. This release would ignore the match, but an older one without scheduling
-    // would read the table as an outbox, and send its events early.
+    // No outbox entry or pattern may match a schedule table. This release never applies a pattern to such a table. After a downgrade,
+    // however, a release without scheduling would read the table as an outbox, and send its events early.
     let is_outbox = |name: &str| {
         patterns.iter().any(|pattern| pattern.matches("pgoutbox", name))
             || tables.iter().any(|table| table.schema == "pgoutbox" && table.table == name)

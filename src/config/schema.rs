@@ -1,5 +1,7 @@
 //! Parses `routes[].schema`, for payloads that the application has already encoded. The relay looks up the schema's ID
 //! in a registry and prepends it to each payload, in Confluent's wire format.
+//!
+//! A `Field` is one YAML value. Among the entries of a map, `need` returns a required key, and `read` parses an optional one.
 
 use bytes::Bytes;
 
@@ -68,6 +70,7 @@ mod tests {
     fn the_version_defaults_to_the_latest_and_can_be_pinned() {
         let schema = parse("{registry: 'http://u:p@r:8081/x', subject: s}").unwrap();
         assert_eq!((&*schema.subject, schema.version, schema.message_index), ("s", None, None));
+        // The credentials are removed from `url`, and `address` also omits the path.
         assert_eq!(
             (schema.registry.url.expose(), &*schema.registry.address),
             ("http://r:8081/x", "http://r:8081")

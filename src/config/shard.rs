@@ -3,6 +3,8 @@
 //!
 //! With `slot: orders`, shard 2 of 4 has the slot and the publication `orders_2of4`, and adds 2 to the HTTP port. The
 //! module also rejects the settings with which shards would duplicate or reorder events.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, and `read` parses an optional one.
 
 use super::field::{Field, Fields};
 use super::{
@@ -137,6 +139,8 @@ impl Sharding {
     /// Returns the reason why the settings of `table` rule out several shards, or `None` if they do not.
     fn table_conflict(&self, table: &TableConfig) -> Option<String> {
         let name = format!("{}.{}", table.schema, table.table);
+        // To warn or halt on an update or delete, the relay needs that operation in its publication. PostgreSQL then rejects such
+        // statements if the shard's row filter uses a column outside the replica identity.
         let must_be_published =
             |operation: &Operation| table.policy_for(*operation) != OnOperation::Ignore;
         if let Some(operation) =
@@ -149,8 +153,9 @@ impl Sharding {
             ));
         }
 
-        // Roles are resolved to column names. The real table is not known here, so underscores are ignored, which makes
-        // the two default spellings of a role equal, such as `aggregate_id` and `aggregateid`.
+        // The hashed column must be part of the ordering key. Either may be given as a role, so roles are resolved to column names first.
+        // An unconfigured role's column has two possible names, such as `aggregate_id` and `aggregateid`. Only the database knows which
+        // of them exists, so names are compared without underscores.
         let normalized_column = |part: &str| match table.columns.get(part) {
             Some(ColumnConfig::Name(column)) => column.replace('_', ""),
             _ => part.replace('_', ""),
@@ -184,10 +189,11 @@ impl Config {
         .fix(format!("add `--shard` or set `{INDEX_VARIABLE}`, from 0 to {}", shard.count - 1)))
     }
 
-    /// Returns the configuration of each shard that a command applies to. For Cassandra, that is only this one, because
-    /// each shard has its own configuration.
+    /// Returns the configuration of each shard that a command applies to. For Cassandra, the result has only `self`, because
+    /// each Cassandra shard is configured separately.
     pub fn selected_shards(&self) -> Vec<Self> {
         match self.postgres() {
+            // `to_generic` converts a `Config<PostgresConfig>` back to the `Config` that can hold either backend.
             Some(config) => config.selected_shards().iter().map(Config::to_generic).collect(),
             None => vec![self.clone()],
         }
@@ -235,6 +241,7 @@ pub(super) fn parse_for_postgres(source: &Fields<'_>) -> Result<Sharding, Config
     if let Some(fields) = fields {
         sharding.column = fields.read("column", Field::non_empty_text)?;
     }
+    // With PostgreSQL, the index is added to the HTTP port even if it comes from the file.
     sharding.port_offset = sharding.own_shard.index;
     Ok(sharding)
 }
@@ -261,8 +268,10 @@ pub(super) fn parse_for_cassandra(
     Ok(sharding)
 }
 
-/// Determines the shard's index and the number of shards from the environment and from `shard`, which is that section
-/// of `source` if the file has it. Only an index from the environment or `--shard` becomes the port offset.
+/// Determines the shard's index and the number of shards from the environment and the file. `shard` is the `shard` section of `source`, if
+/// there is one. The flag `--shard` arrives here as the value of [`INDEX_VARIABLE`].
+///
+/// The result's `port_offset` is the index from that variable, or 0 if the variable is unset.
 fn parse_index_and_count(
     source: &Fields<'_>,
     shard: Option<&Fields<'_>>,
@@ -332,7 +341,8 @@ mod tests {
         let env = |name: &str| {
             variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
         };
-        Config::parse(&text, None, &env)
+        let file = None;
+        Config::parse(&text, file, &env)
             .map(|it| it.postgres().unwrap())
             .map_err(|error| error.to_string())
     }
@@ -344,7 +354,8 @@ mod tests {
 
     #[test]
     fn the_slot_publication_and_port_are_derived_from_the_shard() {
-        // The variable overrides the index in the file. The default port is 7432.
+        // The variable overrides the index in the file. Each port is the default of 7432 plus the shard's index. An unsharded relay has
+        // the default publication, `pgoutbox`.
         let config = parse("shard: {index: 1, of: 4}", &[(INDEX_VARIABLE, "2")]).unwrap();
         assert_eq!(slot_publication_and_port(&config), ("orders_2of4", "orders_2of4", 7434));
         assert_eq!(

@@ -79,7 +79,8 @@ impl Serialize for RedactedField<'_> {
         match &field.yaml {
             Yaml::Scalar { text, .. } => serialize_scalar(&display_text(field, text), serializer),
             Yaml::List(items) => serializer.collect_seq(items.iter().map(RedactedField)),
-            // An empty value stays `null`, unless a parser has read it as a map, which may have defaults.
+            // A key without a value is printed as `null`. The exception is an empty section, for which a parser has recorded the allowed
+            // keys. The next arm prints such a section as a map of its defaults.
             Yaml::Null if !field.context.annotations.keys.borrow().contains_key(&field.path) => {
                 serializer.serialize_unit()
             }
@@ -140,7 +141,7 @@ fn is_reference(text: &str) -> bool {
 /// Redacts the password if `text` is a connection string. In a URL, the password ends at the last `@`. Among
 /// `key=value` pairs, its end is not certain, so the whole text is redacted.
 fn redact_password(text: &str) -> String {
-    // .NET also calls the password `Pwd` or `Psw`, and allows spaces in keywords.
+    // Connection strings in .NET's format, `Host=db;Password=…`, may also call the password `Pwd` or `Psw`, and have spaces in keywords.
     let normalized = text.split_whitespace().collect::<String>().to_ascii_lowercase();
     let has_password_key = normalized.contains("password") && normalized.contains('=');
     let has_abbreviated_key = |pair: &str| pair.starts_with("pwd=") || pair.starts_with("psw=");
