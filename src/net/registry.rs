@@ -1,12 +1,12 @@
 //! Loads the schemas of routes from schema registries, for the relay and for commands that encode events.
 //!
-//! The submodules serve the route settings `avro` and `json_schema`. This file serves the setting `schema`, which
+//! The submodules implement the route settings `avro` and `json_schema`. This file implements the setting `schema`, which
 //! only prefixes an already encoded payload with its schema ID. In Confluent's wire format, that prefix is a zero
 //! byte and the four-byte ID. For Protobuf, the *message index* follows: the position of the message type in its
 //! `.proto` file, with one number per level of nesting.
 //!
-//! The ID is fetched once, before the first event. A duplicate therefore equals its original while the relay runs,
-//! and also after a restart if the version is pinned.
+//! The ID is fetched once, before the first event. An event that is sent twice therefore has the same prefix both times. That also holds
+//! across a restart, if the configuration names a fixed version of the schema.
 
 mod client;
 mod versions;
@@ -35,7 +35,6 @@ pub struct Schema {
 /// Fetches the schemas of all routes, stores the payload prefixes and compiled schemas in `routes`, and logs them.
 /// `purpose` says whether a relay, a standby or a command loads them, which determines how much is loaded.
 ///
-///
 /// # Errors
 ///
 /// The failure is transient if a registry is unavailable, and fixable if a schema is missing or unusable.
@@ -56,8 +55,8 @@ pub async fn resolve_route_schemas(
     }
 
     let loaded = load(routes, purpose).await?;
-    for version in &loaded.versions {
-        tracing::info!("{version}");
+    for version_description in &loaded.versions {
+        tracing::info!("{version_description}");
     }
     for (topic, failure) in &loaded.unusable {
         tracing::warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");

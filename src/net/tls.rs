@@ -101,18 +101,21 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
     None
 }
 
-/// Reads `files`, and builds a client's configuration. A *pinned* certificate is trusted in addition to the CAs,
-/// whatever its issuer and host names. Commands pin the certificate of the relay's own endpoint.
+/// Reads `files`, and builds a client's configuration.
+///
+/// `files.pinned` names a server certificate that is trusted in addition to the CAs, whatever its issuer and host names. CLI commands set
+/// it to the certificate of the relay's HTTP endpoint when they query a running relay.
 pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
+        // The pinned certificate can verify the server by itself, so the system need not have any CA.
         None if files.pinned.is_some() => {
             system_roots("tls.ca_file").unwrap_or_else(|_| RootCertStore::empty())
         }
         None => system_roots("tls.ca_file")?,
     };
 
-    // An unreadable pinned certificate is ignored, because the file may exist only on the relay's host.
+    // An unreadable pinned certificate is ignored, because a command may run on another host than the relay, where the file is missing.
     if let Some(path) = &files.pinned
         && let Ok(chain) = read_certificates("cert_file", path)
     {

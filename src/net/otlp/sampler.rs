@@ -59,9 +59,11 @@ fn parse_ratio(argument: &str) -> f64 {
 mod tests {
     #[test]
     fn names_ignore_case_and_invalid_values_sample_everything() {
-        // The largest trace ID is sampled only at a ratio of 1.
+        // `samples` tells whether the largest trace ID is sampled. A ratio sampler accepts only the IDs below a threshold, so it accepts
+        // the largest one only at a ratio of 1.
         let samples = |name, argument| super::sampler(Some(name), Some(argument))(u128::MAX);
         assert!(!samples("ALWAYS_OFF", "") && !samples("TraceIdRatio", "0.5"));
+        // An invalid ratio, a parent-based sampler and an unsupported sampler each sample everything.
         assert!(
             samples("traceidratio", "-1")
                 && samples("parentbased_traceidratio", "0")

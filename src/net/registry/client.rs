@@ -88,6 +88,7 @@ impl<'a> RegistryClient<'a> {
         }
     }
 
+    /// Creates a client for Confluent's API. That API has only one kind of ID, so `id_type` has no effect.
     pub(super) fn confluent(endpoint: &'a EndpointConfig) -> Self {
         Self { endpoint, group: None, id_type: IdType::Global, is_url_verified: false }
     }
@@ -142,7 +143,8 @@ impl<'a> RegistryClient<'a> {
         Ok(RegisteredSchema { id, version: String::new(), kind: None, schema, references })
     }
 
-    /// Fetches the references of `root` from the same registry, and compiles it.
+    /// Fetches all schemas that `root` references, directly or indirectly, and passes their texts and that of `root` to `compile`.
+    /// `name` is the subject or ID of `root`, and identifies it in messages.
     pub(super) async fn compile<S: Send + 'static>(
         self,
         name: &str,
@@ -155,6 +157,7 @@ impl<'a> RegistryClient<'a> {
         };
         let mut texts = SchemaTexts::default();
         let mut pending = root.references.unwrap_or_default();
+        // The root schema must be added first. Its name is URL-encoded, because relative `$ref`s are resolved against it.
         texts.add(&encode_url_component(name), &root.schema).map_err(unusable)?;
         while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
             if !texts.contains(&name) {

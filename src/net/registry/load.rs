@@ -4,7 +4,9 @@
 //! A route either names one subject, or uses each topic's own subject, `TOPIC-key` or `TOPIC-value`. A subject's
 //! *primary version* is the one that is tried first, and its *fallbacks* are earlier compatible versions.
 //!
-//! A [`VersionSource`] fetches the versions for one schema setting. An Avro setting's `part` is the key or the value.
+//! A *schema setting* is a route's `json_schema`, `avro.key` or `avro.value`, and a [`VersionSource`] fetches the versions for one of them.
+//! An Avro setting's `part` says whether it encodes the key or the value. With its option `shared`, a topic that has no subject uses the
+//! schema that the subjects of all other topics have in common.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -103,7 +105,8 @@ impl SchemaLoader {
 
     /// Loads the subject of every topic that `target` may produce.
     ///
-    /// A template can match other teams' subjects, so an unusable subject affects only its own topic.
+    /// The topic template may also match subjects of unrelated applications, which the relay never uses. An unusable subject therefore
+    /// does not fail the load. Its failure is stored, and affects only the events for its topic.
     async fn load_topic_subjects(
         &mut self,
         source: VersionSource<'_>,
@@ -125,6 +128,7 @@ impl SchemaLoader {
         );
 
         let exceeds_preload_limit = topics.len() > MAX_PRELOADED_SUBJECTS;
+        // `shared` needs all subjects now, in order to find their common schema.
         if exceeds_preload_limit && config.is_shared {
             let message = format!(
                 "the topic of an Avro route with `shared` matches more than {MAX_PRELOADED_SUBJECTS} subjects"
@@ -153,7 +157,7 @@ impl SchemaLoader {
                     Err(failure) if failure.class() == FailureClass::Transient => {
                         return Err(failure.clone());
                     }
-                    // With this many subjects, the summary has only the note from above.
+                    // There are too many subjects to list each in the summary, which only says that the limit is exceeded.
                     _ if exceeds_preload_limit => {}
                     Err(failure) => {
                         self.loaded.unusable.push(((*topic).to_owned(), failure.clone()));
@@ -203,13 +207,15 @@ fn common_versions(
             Some((primary, versions))
         })
     };
-    let (oldest, versions) = usable().min_by_key(|(primary, _)| primary.id)?;
-    let have_same_schema = usable().all(|(primary, _)| primary.avro() == oldest.avro());
+    let (lowest_id_primary, versions) = usable().min_by_key(|(primary, _)| primary.id)?;
+    let have_same_schema = usable().all(|(primary, _)| primary.avro() == lowest_id_primary.avro());
     have_same_schema.then(|| Arc::clone(versions))
 }
 
-/// Estimates whether `template` can render as `topic`. The topic must contain all literal text of the template, or
-/// all literal text of the template's regex replacement.
+/// Estimates whether `template` can render as `topic`, by checking that the topic contains all literal text of the template.
+///
+/// A template may have a `rename`, which is a regex replacement that is applied to the rendered name. A topic that contains all literal
+/// text of that replacement also counts as a match.
 fn may_produce(template: &TemplateText, topic: &str) -> bool {
     let is_in_topic = |part: &TemplatePart| match part {
         TemplatePart::Literal(text) => topic.contains(text),

@@ -3,7 +3,8 @@
 //! The supervisor runs [`refresh`] as a background task. Each [`Subject`] decides when its refresh is due, and this
 //! module makes the requests at a limited rate.
 //!
-//! Each schema setting of a route has a [`VersionSource`], which fetches versions, and [`Subjects`], which has the loaded ones.
+//! A route has up to three schema settings: `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches versions
+//! from the registry, and a [`Subjects`] collection, which holds the versions that are loaded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const REFRESHES_PER_TICK: usize = 2;
 pub struct RefreshReport {
     /// The name of each subject whose loaded versions may be outdated, with the reason, sorted by name.
     pub failures: Vec<(String, Failure)>,
-    /// How often, since the previous report, an event was encoded with an older version than the latest at startup.
+    /// How often a *fallback* version has encoded an event since the previous report. A fallback is an earlier, compatible version of a
+    /// subject, and is used for events that applications still write in the earlier format.
     pub fallbacks: u64,
 }
 
@@ -53,7 +55,7 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
         for &(source, subjects) in &sources {
             report.fallbacks += subjects.take_fallback_count();
             for subject in subjects.in_use() {
-                // If the registry has not answered in time, this releases the events that wait for the refresh.
+                // Events may be waiting for this subject's refresh. If the registry has not answered in time, this ends their wait.
                 subjects.check_timeout(&subject, now);
                 if let Some(failure) = subject.refresh_failure() {
                     report.failures.push((subject.name.clone(), failure));
@@ -64,7 +66,8 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
             }
         }
 
-        // The lowest rank is the most urgent. The other due subjects wait for a later tick.
+        // The rank sorts subjects with waiting events first, and then those that have gone longest without a refresh. The subjects beyond
+        // this tick's limit wait for a later tick.
         due.sort_unstable_by_key(|(rank, ..)| *rank);
         for (_, source, subjects, subject) in due.into_iter().take(REFRESHES_PER_TICK) {
             subject.begin_refresh(now);

@@ -1,7 +1,7 @@
 //! Fetches and compiles the versions of a registry subject that a route may use, at startup and at each refresh.
 //!
-//! The *primary version* comes first in a list of versions. It is the pinned version, or else the latest at the first
-//! load. A *fallback* is an earlier Avro version whose data the latest can read. It encodes events that applications
+//! The *primary version* comes first in a list of versions. It is the version that the configuration *pins* by its number, or else the latest
+//! at the first load. A *fallback* is an earlier Avro version whose data the latest can read. It encodes events that applications
 //! still write in the earlier format.
 
 use tokio::time::Instant;
@@ -24,7 +24,8 @@ pub(super) struct VersionSource<'a> {
     kind: SchemaKind<'a>,
     /// The version that the configuration pins. `None` selects the latest.
     version: Option<u32>,
-    /// The subject that is being refreshed, if any. Each fetched version restarts its timeout.
+    /// The subject that is being refreshed, or `None` during the load at startup. A refresh times out if the registry stays silent, so each
+    /// fetched version is reported to this subject as progress.
     subject_in_refresh: Option<&'a Subject>,
 }
 
@@ -49,6 +50,7 @@ impl<'a> VersionSource<'a> {
     /// Returns the source for a `json_schema` setting, or `None` if the setting has no registry.
     pub(super) fn json(config: &'a JsonSchemaConfig) -> Option<Self> {
         let (registry, _subject, version) = config.registered.as_ref()?;
+        // Apicurio has two kinds of schema ID. A record carries no ID for a JSON Schema, so the kind is not configurable here.
         let client = RegistryClient::new(registry, IdType::Global);
         Some(Self {
             client,
@@ -124,8 +126,8 @@ impl<'a> VersionSource<'a> {
             return self.fetch_initial_versions(subject, with_fallbacks).await;
         };
         let (subject, latest) = match self.client.fetch_schema(subject, LATEST).await {
-            // With the setting `shared`, a topic without a subject borrows the versions of another topic's subject.
-            // It follows that subject until its own is registered.
+            // With the setting `shared`, a topic whose subject does not exist (404) borrows the versions of another topic's subject,
+            // `primary.subject`. New versions are fetched from that other subject until the topic's own is registered.
             Err(failure) if primary.subject != subject && failure.error_code() == Some("404") => {
                 (&*primary.subject, self.client.fetch_schema(&primary.subject, LATEST).await?)
             }
@@ -142,6 +144,7 @@ impl<'a> VersionSource<'a> {
             .filter_map(|version| version.number.parse().ok());
         let latest = self.compile(subject, latest).await?;
         let newest_known = known_numbers.max().unwrap_or(0);
+        // The registry's latest version can be older than a known version only if the known one was deleted.
         let newest_was_deleted =
             latest.number.parse().is_ok_and(|number: u32| number < newest_known);
         let mut others = if newest_was_deleted {
