@@ -7,6 +7,8 @@
 //! - A *setback* is a failure that keeps the relay halted until a session gets past the position where it occurred.
 //! - A row is *unsendable* if the walsender fails whenever it tries to send that row.
 //! - A *preview* is a read-only trial. A *printing trial* advances a stored position, but only prints the events.
+//! - A *deployment* is the stored description of who runs the relay: a configured relay or a trial, and its sinks.
+//! - A *view* ([`RelayView`]) has the relay's state as it is stored (`stored`), a working copy of it (`state`) and the tables (`catalog`).
 
 mod comparison;
 mod source;
@@ -73,6 +75,7 @@ pub struct Postgres {
 impl Backend for Postgres {
     type Source = PostgresSource;
 
+    /// Returns the name of the permanent replication slot, or `None` if the relay polls or uses a temporary slot.
     fn cursor_name(&self) -> Option<String> {
         if self.source.mode == SourceMode::Wal { self.source.slot.clone() } else { None }
     }
@@ -89,11 +92,12 @@ impl Backend for Postgres {
         let warnings = report
             .warnings()
             .map(|finding| Notice::Warning { message: text(finding), fix: finding.fix.clone() });
-        // These findings describe what is deliberately left out of a table.
+        // A restriction is a deliberate row filter or column list, so it is reported without a warning.
         let restrictions = report.restrictions.iter().map(|finding| Notice::Info(text(finding)));
         Ok(warnings.chain(restrictions).collect())
     }
 
+    /// Returns whether the slot retains more WAL than the WAL budget allows.
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
         // Only a permanent slot retains WAL.
         if self.cursor_name().is_none() {
@@ -110,6 +114,7 @@ impl Backend for Postgres {
             return open_preview(context, start).await;
         }
 
+        // The supervisor knows a setback as a *recurring failure*, and forgets it once a session has read past its position.
         if !context.has_recurring_failure {
             self.setback = None;
         }
@@ -148,6 +153,7 @@ impl Backend for Postgres {
         Ok(opened)
     }
 
+    /// Closes the source of a failed session, and remembers how it ended. Returns the failure to report, and the setback if it is one.
     async fn close_failed_source(
         &mut self,
         config: &Config,
@@ -157,17 +163,18 @@ impl Backend for Postgres {
     ) -> (Failure, Option<RecurringFailure>) {
         let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
-        let remains = source.abandon().await;
+        let source_state = source.abandon().await;
         let mut failed = FailedSession {
             failure: Box::pin(self.transient_if_slot_recovers(config, failure)).await,
             position,
-            source_state: remains,
+            source_state,
         };
         let is_permanent = failed.failure.class() != FailureClass::Transient;
         let is_row_unsendable = is_permanent && failed.source_state.unsendable.is_some();
         self.overlap = Overlap::default();
 
-        if (is_row_unsendable || publication::is_missing(&failed.failure))
+        let is_slot_undecodable = is_row_unsendable || publication::is_missing(&failed.failure);
+        if is_slot_undecodable
             && self.abandon_slot_if_permitted(config, &failed).await.unwrap_or(false)
         {
             self.failed_session = None;
@@ -185,8 +192,8 @@ impl Backend for Postgres {
         }
         let setback = if is_permanent {
             self.setback = Some(failed.clone());
-            // A position is an LSN and an ordinal. With the highest ordinal, further polled rows at the same LSN do not count
-            // as getting past the failure.
+            // A position is an LSN and an ordinal, which numbers the polled rows that share that LSN. The setback gets the highest
+            // ordinal, so that only a session that reaches a later LSN counts as having got past it.
             let last_received_lsn = failed.source_state.received;
             Some(RecurringFailure {
                 failure: failed.failure.clone(),
@@ -223,6 +230,7 @@ impl Postgres {
         loop {
             let report = require_preflight(context.config, &self.settings).await?;
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
+            // With `RunFromTables`, the next session reads the tables directly, so it does not matter who holds the slot.
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
             let is_slot_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
             let is_in_use = report.lease_holder.is_some() || (needs_slot && is_slot_held);
@@ -242,6 +250,7 @@ impl Postgres {
             } else if report.recovers_slot {
                 self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
                 let session = client::connect(&self.settings, "pgoutbox check").await?;
+                // The result is `false` if another instance has already begun the recovery, or if the slot was dropped meanwhile.
                 if Box::pin(recovery::recover(&session, &context.config.source, slot)).await? {
                     let message = "recovering the invalidated slot; rows that were deleted before delivery are lost";
                     warn!(slot, "{message}");
@@ -254,7 +263,7 @@ impl Postgres {
     }
 
     /// Fails if this process is a printing trial and the stored state belongs to another deployment. If the state belongs
-    /// to a printing trial that this relay succeeds, takes it over.
+    /// to a printing trial and this process delivers to a broker, it takes the state over and continues at the trial's position.
     ///
     /// Call this before standing by. A printing trial must not become the standby of a relay that
     /// delivers, and such a relay must not wait for a printing trial.
@@ -283,6 +292,7 @@ impl Postgres {
             SqlState::UNDEFINED_FILE,
             SqlState::UNDEFINED_OBJECT,
         ]);
+        // `RunFromTables` means that the recovery has already begun: the tables are read until a new slot exists.
         let recovers = |report: Preflight| {
             report.recovers_slot || matches!(report.decision, Some(Decision::RunFromTables))
         };
@@ -304,6 +314,7 @@ impl Postgres {
         failed: &FailedSession,
     ) -> Result<bool, Failure> {
         let Some(slot) = &config.source.slot else { return Ok(false) };
+        // `written` is what the failed session last wrote to the stored state, if anything.
         let Some((epoch, _stored_position)) = failed.source_state.written else { return Ok(false) };
 
         let session = client::connect(&self.settings, "pgoutbox check").await?;
@@ -319,6 +330,7 @@ impl Postgres {
         // Events that were read before the failure may exist only in the slot. They must be settled first, unless an earlier
         // session has already ended in a setback.
         let is_drained = last_event_lsn <= settled_lsn || self.setback.is_some();
+        // A state that was restored from a dump is not trusted, and a different epoch means that another session has taken over.
         let still_owns_state = stored.is_trusted && stored.row.epoch == epoch;
         // `pgoutbox recover` permits the replacement for failures before the position `replace_before`.
         let is_permitted = failed_at < state.checkpoint.replace_before;
@@ -336,7 +348,8 @@ impl Postgres {
 
     /// Loads the parked events, and starts the store and resend workers. `position` is where the source begins.
     ///
-    /// Returns the `storage`, `store` and `resender` of a [`Stream`]. Both workers are always present.
+    /// Returns a description of what is already parked, the handle of the store worker, and that of the resend worker. Both handles are
+    /// always `Some`, and are optional only to match the fields of [`Stream`].
     async fn open_store(
         &self,
         config: &Config<PostgresConfig>,
@@ -345,6 +358,7 @@ impl Postgres {
         position: Lsn,
         start: SessionStart,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
+        // The holder carries this session's epoch, which fences the workers' writes.
         let holder = owner.holder.clone();
         let receipts = self.receipts.writer(&config.source, owner);
         let content = store::worker::read_content(session, &holder, position).await?;
@@ -421,7 +435,7 @@ async fn require_preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<Preflight, Failure> {
-    // The slot may still hold older rows, so a column that the table lacks today is only a warning.
+    // With the purpose `Start`, a missing column is a warning and not an error, because the slot may still hold older rows that have it.
     let (report, _session) = preflight(config, settings, PreflightPurpose::Start).await?;
     match report.first_error() {
         Some(failure) => Err(failure),

@@ -4,8 +4,8 @@
 //! the same key would otherwise queue behind them. While a backfill replaces a slot, some copies are kept to preserve their
 //! commit order, and the backfill omits their rows instead.
 //!
-//! If the comparison fails for a table, the session neither reads it nor retries its parked events, because either could
-//! overtake the other.
+//! If the comparison fails for a table, the session neither reads the table nor retries its parked events. It does not know whether a key's
+//! rows or its parked events are older, so sending either could break the key's order.
 //!
 //! An [`EpochHolder`] is the session's claim to own the relay. It runs the statements on the parked events.
 
@@ -39,8 +39,8 @@ const PROBE_BACKOFF: BackoffPolicy =
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
-    /// The kept copies, by table OID. They are read during the comparison, because the
-    /// core may deliver some copies before the backfill starts.
+    /// For each table OID, a filter that recognizes the rows whose copies stay parked, so that the backfill can omit them. The filters are
+    /// built during the comparison, because the core may deliver and remove some copies before the backfill starts.
     pub(super) kept_copies: HashMap<u32, CopyFilter>,
     /// The probing task sets this once one of the tables can be compared.
     has_recovered: Arc<AtomicBool>,
@@ -59,7 +59,8 @@ impl UncomparedTables {
         let mut uncompared = Self::default();
         let tables_with_parked_events = owner.holder.tables_with_queues(session).await?;
         if !tables_with_parked_events.is_empty() {
-            // A comparison has a short lock timeout, and would blame its table for a lock on the relay's row.
+            // Another instance locks the relay's state row while it tries to take over. Wait for that lock here: a comparison has a short
+            // lock timeout, and its failure would be mistaken for a problem with the outbox table.
             owner.holder.wait_for_unlocked_row(session).await?;
         }
 
@@ -153,7 +154,7 @@ async fn can_compare_any(
 
 /// Removes the copies of one table's rows. A dry run fails for the same reasons, but removes nothing.
 ///
-/// Returns the digests of the kept copies if the table's backfill replaces a slot, and `None` otherwise.
+/// Returns a filter that recognizes the kept copies if the table's backfill replaces a slot, and `None` otherwise.
 async fn remove_copies_of_table(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -162,9 +163,11 @@ async fn remove_copies_of_table(
     table: &Table,
     is_dry_run: bool,
 ) -> Result<Option<CopyFilter>, Failure> {
-    // This SQL condition selects those unprocessed rows that are certain to be read from the table.
+    // This SQL condition selects those unprocessed rows that are certain to be read from the table. It depends on whether the relay reads
+    // from the slot or from the tables, and on whether this table has the transaction ID and order columns for polling.
     let will_be_read = match (state.checkpoint.source, table.xid_and_order_sql()) {
-        // A backfill beside the slot reads only its measured extent, the target. The slot may have passed later parked rows.
+        // While the slot is in use, a backfill reads only its *target*: the rows that its survey has measured. The events of later rows
+        // must stay parked, because the slot may have passed them already, and nothing would read them again.
         (Source::Slot, _) if state.will_backfill(source, table) => state
             .backfill_target(source, table)
             .map_or("true".to_owned(), |target| target.rows_sql(table)),
@@ -172,26 +175,28 @@ async fn remove_copies_of_table(
         // Polling by a status column reads every unprocessed row.
         (Source::Tables, _) if state.polled_status_column(table).is_some() => "true".to_owned(),
         // Polling by transaction ID reads the rows whose transactions its snapshot sees.
-        (Source::Tables, Some((xid, _))) => {
+        (Source::Tables, Some((xid, _order_column))) => {
             format!("pg_visible_in_snapshot({xid}, pg_current_snapshot())")
         }
         _ => return Ok(None),
     };
-    // This fails if events can no longer be built from the table's columns.
+    // This fails if events can no longer be built from the table's columns. `CHANGED` is the error code for an altered table.
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
 
-    // The slot streams the events from this position on again. Without a slot, no position is repeated.
+    // The slot streams the events from this position on again. Without a slot nothing is repeated, which the highest LSN expresses.
     let repeated_from = match state.checkpoint.source {
         Source::Slot => state.checkpoint.position,
         Source::Tables => Lsn::new(u64::MAX),
     };
 
-    // The poller may be about to adopt a status column, and will not read the rows that it marks as processed.
+    // The poller may be about to switch to a status column that the stored state does not know yet. It would then skip the rows that are
+    // already marked in that column, so their events must stay parked.
     let status_column = table.polling_status_column().ok().flatten();
     let is_unmarked = match status_column {
         Some(column) if source.mode == SourceMode::Table => column.is_unmarked_sql(),
         _ => "true".to_owned(),
     };
+    // `pending_sql` selects the unprocessed rows, except those that an interrupted read has already settled.
     let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
     // While a backfill replaces a lost slot, the copies before this LSN are kept. Otherwise it is `None`.

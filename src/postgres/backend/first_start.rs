@@ -25,7 +25,8 @@ pub(super) async fn skipped_rows(
 ) -> Result<Option<SkipNotice>, Failure> {
     let source = &config.source;
     // `report.view` is the relay's stored state with its tables, or `None` if it has no state yet.
-    // A deployment says whether a relay is configured or a trial, and which sinks it has.
+    // A `Deployment` says whether a relay is configured or a trial, and which sinks it has. This branch applies if a printing trial has
+    // written the state, and this process has a sink that does more than print.
     if let Some(view) = &report.view
         && view.stored.recorded_deployment().is_some_and(Deployment::is_printing_trial)
         && Deployment::of(config).delivers()
@@ -46,11 +47,12 @@ pub(super) async fn skipped_rows(
     let session = &client::connect(settings, APPLICATION_NAME).await?;
     Ok(match &report.view {
         None => {
+            // The catalog describes the configured tables and those that the stored state lists. Without a state, there are only the former.
             let registered_oids = Vec::new();
             let catalog = Catalog::read(session, source, registered_oids).await?;
             SkipNotice::of_adopted_slot(session, source, &catalog).await
         }
-        // The oldest state format has no epoch, so this need not be the first session.
+        // The oldest state format, `V0`, stores no epoch. The 0 above then does not prove a first session, so nothing is reported.
         Some(_) if StateFormat::of_table(session).await? == StateFormat::V0 => None,
         // Only a slot that pgoutbox has created has a creation time.
         Some(RelayView { stored, catalog, .. }) if stored.row.created_at.is_none() => {
@@ -62,8 +64,8 @@ pub(super) async fn skipped_rows(
             let rows: Vec<_> = tables
                 .map(|table| SkippedRows::existing(table, state.processed_sql(table).as_str()))
                 .collect();
-            SkipNotice::count(session, source, catalog, &rows, ", because they predate the relay")
-                .await
+            let reason_clause = ", because they predate the relay";
+            SkipNotice::count(session, source, catalog, &rows, reason_clause).await
         }
     })
 }

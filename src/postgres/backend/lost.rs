@@ -26,9 +26,10 @@ pub struct FailedSession {
 impl FailedSession {
     /// Returns the server that the session read from, and the position at which to continue there.
     ///
-    /// `view` is the current stored state. The result is `None` unless it proves that the slot has had no other reader since,
-    /// and that the server was not restored to an earlier state. The stream must then start at the slot's own position. The
-    /// oldest state format can never prove this, because it lacks the epoch, a number that each new session raises.
+    /// Continuing is safe only if the slot has had no other reader since, and the server was not restored to an earlier point. `view`, the
+    /// current stored state, proves both if it still has the session's progress and its *epoch*, a number that each new session raises.
+    /// The oldest state format has no epoch, and so proves nothing. Without the proof, the result is `None`, and the stream must start
+    /// at the slot's own position.
     pub fn resume_point(
         &self,
         source: &PostgresConfig,
@@ -81,6 +82,7 @@ impl FailedSession {
             return Ok(None);
         }
 
+        // This is where the new primary left the old timeline. Whatever the old primary wrote after that LSN is lost.
         let end = connection.end_of_timeline(old_primary.timeline, primary.timeline)?;
         Ok(end.filter(|end| last_event_lsn > end).map(|end| {
             format!(
@@ -93,7 +95,7 @@ impl FailedSession {
     }
 
     /// Returns whether the session failed at a row that the server cannot send, and `slot` has not moved past that row. Until
-    /// an operator moves it, a retry would only redeliver the events before the row.
+    /// an operator moves the slot, a retry would only redeliver the events before the row.
     pub fn is_retry_futile(&self, slot: Option<&SlotInfo>) -> bool {
         // Without a permanent slot, the retry creates a temporary one, which starts after the row.
         let Some(slot) = slot else { return false };

@@ -43,6 +43,7 @@ impl Postgres {
             check_replication_login(self.settings.clone()).await?;
         }
 
+        // This session has no replication connection.
         let walsender = None;
         // `uncompared` has the tables for which the session could not determine which rows are already parked.
         let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
@@ -81,10 +82,12 @@ impl Postgres {
     }
 }
 
-/// Returns the position from which the session numbers its events, and the LSN from which the slot will stream parked events
-/// again. That LSN is the maximum for `SessionAction::Poll`, where no slot repeats anything.
+/// Returns two values:
 ///
-/// The session's events are numbered after the parked events that will not be repeated, and before the slot's next commit.
+/// 1. The position from which the session numbers its events. Rows that are read from a table have no LSN, but parked events are ordered by
+///    position. The numbers therefore follow the parked events that no slot will repeat, and precede the slot's next commit.
+/// 2. The LSN from which the slot will stream already parked events again. For `SessionAction::Poll`, no slot repeats anything, so this is
+///    the highest possible LSN.
 async fn start_positions(
     session: &SqlSession,
     owner: &StateOwner,
@@ -93,6 +96,7 @@ async fn start_positions(
     let position = owner.state().checkpoint.position;
     let max_lsn = Lsn::new(u64::MAX);
     if action == SessionAction::Poll {
+        // `last_place` finds the last parked event that was committed at or before the given LSN.
         let last_parked = owner.holder.last_place(session, max_lsn).await?.unwrap_or_default();
         let start = position.max(last_parked.commit_lsn).plus(1);
         return Ok((start.into(), max_lsn));
@@ -112,7 +116,11 @@ async fn check_replication_login(settings: Settings) -> Result<(), Failure> {
     tokio::task::spawn_blocking(connect).await.map_err(join_failure)?
 }
 
-/// Drops the relay's own slot if it was drained, is unusable or was discarded. In WAL mode, claims the name for a new one.
+/// Drops the relay's slot if it is obsolete, and updates the two flags that the stored state keeps about it:
+///
+/// - `owns_slot` says that a slot with the relay's name belongs to the relay. In table mode, such a slot is left over from WAL mode, and is
+///   dropped. In WAL mode, the flag is set here for the slot that the session will create.
+/// - `discards_slot` says that the slot must be dropped even if it is not lost. It is cleared here.
 async fn dispose_of_slot(
     session: &SqlSession,
     owner: &mut StateOwner,
@@ -140,6 +148,7 @@ async fn dispose_of_slot(
             {
                 return Err(failure);
             }
+            // Table mode needs no new slot, so it can run even if the old one cannot be dropped.
             Err(failure) => {
                 let fix =
                     format!("`SELECT pg_drop_replication_slot('{name}')` as an administrator");

@@ -39,7 +39,7 @@ impl SessionReceipts {
             return Ok(());
         }
         let session = client::connect(settings, "pgoutbox check").await?;
-        // All shards of a set store their receipts under the set's name.
+        // All shards of a set store their receipts under the set's name, so that name identifies the relay in the receipt tables.
         let relay = source.sharding.set_name.as_deref().unwrap_or_default();
         if let Err(failure) = receipts::insert(&session, relay, &self.unrecorded).await {
             warn!(%failure, "cannot store the receipts of the previous session; their rows are exempt from the audit");
@@ -59,20 +59,22 @@ impl SessionReceipts {
         view: &mut RelayView,
     ) -> Result<(), Failure> {
         let RelayView { state, catalog, .. } = view;
-        // With `None`, the privileges are those of the connected role.
+        // Receipts are written if the configuration asks for them, and the receipt tables exist and are writable. Passing no role checks
+        // the privileges of the connected one.
+        let role = None;
         self.is_enabled = schema::is_wanted(source)
-            && match ReceiptAccess::read(session, None).await? {
+            && match ReceiptAccess::read(session, role).await? {
                 ReceiptAccess::Ready => true,
                 ReceiptAccess::Missing => false,
-                // If receipts were in use, a revoked privilege counts as a failure to store them. Disabling them instead would
-                // take the earlier rows out of the audit.
+                // If receipts were in use before the privilege was revoked, they stay enabled, and their writes fail. Disabling them
+                // would clear the receipt horizon, and the audit would no longer check the rows that were processed so far.
                 ReceiptAccess::Denied | ReceiptAccess::ReadOnly => {
                     state.registry.receipts.is_some()
                 }
             };
 
         // With an origin filter, the slot omits rows that were replicated from elsewhere. The audit cannot tell these from
-        // missed rows, so it must be off.
+        // missed rows, so no row is then required to have a receipt.
         let is_audited = self.is_enabled && source.origin == Origin::Any;
         if !is_audited {
             state.expect_no_receipts();

@@ -15,7 +15,7 @@ use crate::relay::source::{Health, Source};
 /// The event source of one session.
 ///
 /// A session starts by comparing each table with its parked events, to find those whose rows it is about to read again.
-/// [`UncomparedTables`] lists the tables that the session leaves out because that failed. Once one of them is readable
+/// [`UncomparedTables`] lists the tables that the session leaves out because their comparison failed. Once one of those tables is readable
 /// again, the source asks for a new session.
 #[derive(Debug)]
 pub enum PostgresSource {
@@ -54,8 +54,8 @@ impl Source for PostgresSource {
     async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.wait_for_server_shutdown(grace).await,
-            // These have only SQL connections, which a fast shutdown ends. They notice a smart shutdown themselves when a
-            // regular login is refused: the poller then ends, and the preview disconnects.
+            // The poller and the preview never hold up a shutdown, so this future never completes for them. A fast shutdown closes their SQL
+            // connections. In a smart shutdown, their next periodic login is refused, and the poller then ends and the preview disconnects.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
         Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)
@@ -91,8 +91,8 @@ impl Source for PostgresSource {
 }
 
 impl PostgresSource {
-    /// Ends the source, ignoring any error, and returns what the next session must know about it. Drop the receiver
-    /// of the source's batches first.
+    /// Ends the source, ignoring any error, and returns what the next session must know about it. The caller must first drop the
+    /// receiver of the source's batches, so that the source cannot be blocked on sending one.
     pub(super) async fn abandon(self) -> EndedSession {
         match self {
             Self::Wal(wal, _) => wal.abandon().await,

@@ -31,8 +31,8 @@ pub const SLOT_ACTIVE: &str = "55006";
 const WAL_SENDER_TIMEOUT_MS_SQL: &str = "\
 SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
 
-/// The connection for one wait. It is not renewed: the wait ends when a renewal would be due, so that the preflight is
-/// repeated and a smart shutdown can proceed.
+/// The connection for one wait, and the time at which the wait ends. That is when other long-lived connections would be renewed, after
+/// 60 s at most. Closing the connection then lets a smart shutdown of the server proceed.
 struct StandbyWait {
     session: SqlSession,
     ends_at: Instant,
@@ -136,7 +136,8 @@ impl Standby {
         let Some(holder) = holder else { return State::Blocked { reason: held } };
         let terminate =
             format!("terminate its connection: `SELECT pg_terminate_backend({})`", holder.pid);
-        // Status updates are visible only with `pg_monitor`, and a busy walsender may not have read them yet.
+        // Silence suggests a dead holder only if its updates would show. `reported`, the time of the last update, is `None` unless our role
+        // has `pg_monitor`. A walsender that is busy decoding may not have read the latest updates yet.
         let can_see_updates = holder.reported.is_some() && !holder.is_busy;
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
             format!(
@@ -144,6 +145,7 @@ impl Standby {
             )
         } else if unchanged_since.elapsed() > MAX_HOLDER_SILENCE && can_see_updates {
             let silent_since = last_update_at.format_time_of_day();
+            // Both texts end in mid-sentence, because the message below continues with "`wal_sender_timeout`".
             let timeout_clause = match self.wal_sender_timeout.unwrap_or_default() {
                 Duration::ZERO => "the server will not disconnect it without a".to_owned(),
                 timeout => {

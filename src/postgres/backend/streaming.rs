@@ -47,9 +47,9 @@ impl Postgres {
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
 
-        // If an earlier session failed at a row that the server cannot send, this one would too. It is worth starting only if
-        // `pgoutbox recover` has since permitted replacing the slot at that position.
-        // `setback` is the last session whose failure was not transient, and `report.view` is the relay's stored state.
+        // `setback` is the last session whose failure was not transient. If it failed at a row that the server cannot send, and the slot is
+        // still before that row, this session would fail there too. Starting is then worthwhile only if the new failure would make the relay
+        // replace its slot. `pgoutbox recover` permits that for failures before the LSN `replace_before` in the stored state (`report.view`).
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_retry_futile(report.slot.as_ref())
@@ -76,6 +76,7 @@ impl Postgres {
             _ => None,
         };
         let coverage = report.coverage.as_ref();
+        // A session that stores its progress ends when a table is renamed. It notices a rename by comparing with these names.
         let mut table_names = HashMap::new();
         if format != StateFormat::V0
             && let Some(view) = &report.view
@@ -86,8 +87,9 @@ impl Postgres {
         }
 
         let mut source = config.source.clone();
-        // Streaming large transactions needs pgoutput protocol 2, and may have to reconnect with protocol 1. That switch needs
-        // the stored epoch to prove that nobody else has used the slot in between.
+        // Streaming large transactions needs pgoutput protocol 2, and the session may later have to fall back to protocol 1. It reconnects
+        // to do so, and needs a stored epoch to prove that nobody else has used the slot in between. Only a permanent slot with a newer
+        // state format than `V0` has an epoch.
         source.streams_large_transactions = source.streams_large_transactions
             && source.slot.is_some()
             && format != StateFormat::V0
@@ -105,6 +107,7 @@ impl Postgres {
             .map(|failed| failed.source_state.clone())
             .unwrap_or_default();
         let subscription = Subscription {
+            // If earlier sessions timed out waiting for the walsender, this one waits longer.
             timeouts: previous_session.timeouts,
             protocol: if source.streams_large_transactions && !previous_session.has_fallen_back {
                 Protocol::V2
@@ -122,6 +125,7 @@ impl Postgres {
             },
             // These are the columns of each table that must stay published.
             required_columns: report.required_columns.clone(),
+            // This maps each partition of an outbox table to that table.
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             check_interval: config.monitor.interval,
             format,
@@ -155,7 +159,7 @@ impl Postgres {
         };
 
         self.warn_of_failover_loss(Some(wal.server().clone()), context.journal).await;
-        // The relay encodes flags in the position that it confirms, as a small offset that must be undone here.
+        // The slot may be at a tagged position, which is 1 or 2 bytes short of the real one.
         let confirmed_flush_lsn = report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
         let confirmed = slot::untagged(confirmed_flush_lsn.unwrap_or_default());
         if let Some(slot) = &config.source.slot {
@@ -179,6 +183,7 @@ impl Postgres {
             let Takeover { owner, catalog, uncompared, start } = takeover;
             (Some((owner, catalog, overlap)), uncompared, start)
         } else {
+            // Without stored state, no table is left out, and `session_start` has no facts about earlier sessions to pass to the core.
             (None, Default::default(), Default::default())
         };
         if let Some((_, catalog, _)) = &owned_state {
@@ -191,7 +196,7 @@ impl Postgres {
             }
         }
 
-        let holder = owned_state.as_ref().map(|(owner, ..)| owner.holder.clone());
+        let epoch_holder = owned_state.as_ref().map(|(owner, ..)| owner.holder.clone());
         // `storage` tells the core whether it can park events, and `store` is the worker that runs its jobs.
         let (storage, store, resender) = match &owned_state {
             Some((owner, ..)) => {
@@ -209,8 +214,8 @@ impl Postgres {
 
         // Start the guard and, if a status column is configured, the task that marks the processed rows.
         wal.start_guard(session, owned_state);
-        if let Some(holder) = holder
-            && let Some(marker) = RowMarker::new(&self.settings, config, holder)
+        if let Some(epoch_holder) = epoch_holder
+            && let Some(marker) = RowMarker::new(&self.settings, config, epoch_holder)
         {
             wal.spawn_background_task(|processed| marker.run(processed));
         }
@@ -238,15 +243,18 @@ impl Postgres {
         let mut takeover =
             self.take_over_state(context, session, action, Some(wal.server())).await?;
         let Checkpoint { position, overlap_until, .. } = takeover.owner.state().checkpoint;
-        // `start` was read before the slot was acquired, perhaps from the previous primary.
+        // `start` was read before the slot was acquired, perhaps from the previous primary. It cannot be trusted if it is ahead of both the
+        // stored position and the position that the reader has requested.
         if start.lsn() > position.max(wal.start.lsn()) {
             return Err(Failure::transient("the slot moved while the session started"));
         }
 
+        // The digests are hashes of the events that this process has read from the tables. The slot can repeat them up to `overlap_until`.
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {
-            // The events in the parking table may come from that backfill too.
+            // The backfill may also have parked events, so those in the parking table are added to the overlap. `repeated_keys` collects the
+            // keys whose duplicates the core must send anyway, because omitting them could leave an older event as the key's last.
             let source = &context.config.source;
             let before = position.max(start.lsn());
             let add_to_overlap =
@@ -300,14 +308,14 @@ async fn record_slot_and_timeline(
 ) -> Result<(), Failure> {
     match report.view.as_ref().map(|view| &view.stored) {
         None => {
-            // A handover may have deleted the state after the preflight checked the set.
+            // The state may be missing because `reshard` has retired this shard since the preflight checks. It must not be recreated then.
             shards::verify_member(session, source).await?;
             info!(slot, %position, "adopting a slot that pgoutbox did not create");
             let is_own_slot = false;
             store::create_relay(session, slot, position, is_own_slot).await?;
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),
-        // This is no promotion: no timeline was stored yet, or the server has a new system identifier.
+        // The timeline differs without a promotion: none was stored yet (0), or the server has a new system identifier, as after an upgrade.
         Some(stored) if stored.row.timeline == 0 || stored.has_new_system_identifier() => {}
         Some(_) => info!(slot, "the cluster was promoted and kept the slot"),
     }
@@ -324,7 +332,9 @@ async fn drain_until(
     let slot = &view.stored.row.slot;
     let message_prefixes = &view.state.registry.prefixes;
     // The query can also evaluate an SQL condition, which is not needed here.
-    let (now, _) = read_snapshot(session, "true").await?;
+    let unused_condition = "true";
+    let (now, _condition_result) = read_snapshot(session, unused_condition).await?;
+    // Count only the slot's logical messages, and not its row changes.
     let with_rows = false;
     if !message_prefixes.is_empty()
         && slot::count_events(session, &config.source, message_prefixes, with_rows).await? > 0
