@@ -56,7 +56,7 @@ pub(super) struct Takeover {
     pub(super) catalog: Catalog,
     /// The tables that the session must leave out, because it could not find out which of their rows are already parked.
     pub(super) uncompared: UncomparedTables,
-    /// What the core is told at the start of the session.
+    /// What the core must know before its first event, such as the tables whose parked events it must not retry.
     pub(super) start: SessionStart,
 }
 
@@ -83,14 +83,16 @@ impl Postgres {
         let slot = source.slot.as_deref().unwrap_or_default();
         let transaction = StateTransaction::begin(session, slot).await?;
 
-        // Check again within the transaction. If the state is gone, or is that of a shard which awaits its handover, the next
-        // attempt reports the cause, such as a reshard.
+        // The preflight checks ran without a lock, so their conditions are checked again within the transaction. Any change gives this one
+        // transient failure. The preflight checks of the next attempt then report the precise cause, such as a reshard.
         let state_changed =
             || Failure::transient("the relay state changed while the session started");
-        // The lease comes first, so that an instance which has lost the race does not keep the winner's row locked.
+        // The transaction locks the relay's state row, which an active instance needs to write. The lease is therefore checked before the
+        // slower reads, so that the lock is released quickly if another instance is active.
         if lease::other_holder(session, slot).await?.is_some() {
             return Err(state_changed());
         }
+        // A pending shard is one that still waits for `reshard` to hand the outbox over to it.
         let view =
             RelayView::read(session, source).await?.filter(|it| !it.state.is_pending_shard());
         let mut view = view.ok_or_else(state_changed)?;
@@ -102,6 +104,7 @@ impl Postgres {
         if !is_free || !view.stored.is_trusted || plan_next_session(source, &mut view) != action {
             return Err(state_changed());
         }
+        // A trial that only prints its events must not advance the position of another relay.
         deployment::check_trial_may_use_state(session, context.config, &view.stored).await?;
 
         // Update the state in memory.
@@ -119,7 +122,7 @@ impl Postgres {
         self.receipts.prepare(session, source, &mut view).await?;
         log_state_changes(context, &view);
 
-        // Store it under a new epoch. A stream needs no lease, because it holds the slot.
+        // Store the state under a new epoch. A stream needs no lease, because it holds the slot.
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE_DURATION };
         let leased_at = Now::read();
         let mut owner = StateOwner::take(
@@ -127,6 +130,7 @@ impl Postgres {
             view.state,
             &view.catalog,
             lease,
+            // These are the receipts that could not be stored, whose rows must become exempt from the audit.
             self.receipts.discarded.clone(),
         )
         .await?;
@@ -172,7 +176,8 @@ impl Postgres {
             deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };
-        // Sinks derive deduplication IDs from how often `pgoutbox recover` has requested each table's rows again.
+        // `recoveries` counts how often `pgoutbox recover` has had a table's rows sent again. Sinks include the count in their deduplication
+        // IDs, so that receivers do not discard those events as duplicates.
         for entry in owner.state().registry.tables.values() {
             if let Some(count) = entry.recoveries {
                 let (schema, table) = schema_and_table(&entry.name);
@@ -183,7 +188,10 @@ impl Postgres {
     }
 }
 
-/// Stores which tables still have parked events after the stored position, because a backfill is queued ahead of those.
+/// Records in the stored state which tables have parked events that the backfill will overtake.
+///
+/// A backfill is queued ahead of the events that were parked from the stored position on, although these may be older than its rows. A key
+/// then ends on an outdated event until the slot streams the newer ones. If the slot is lost first, this record has the backfill repeated.
 async fn note_overtaken_events(
     session: &SqlSession,
     owner: &mut StateOwner,
@@ -228,8 +236,8 @@ async fn is_slot_available(
     let Some(slot) = &view.slot else { return Ok(false) };
     Ok(match (&slot.holder, walsender) {
         (Some(holder), _) => walsender.is_some_and(|it| it.walsender_pid == holder.pid),
-        // Our walsender releases the slot at its first error. The session must still start, to read up to that error, provided
-        // that both connections are to the same server.
+        // Our walsender may already have failed and released the slot. The session must still start, in order to read the events that were
+        // sent before the error. With no holder PID to compare, check directly that the SQL session and the walsender are on the same server.
         (None, Some(server)) => {
             server.system_identifier == view.stored.server_identifier
                 && server.timeline == functions::timeline(session).await?

@@ -37,11 +37,12 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
             return Err(failure);
         }
         if attempts.is_empty() || servers.has_next() {
-            // If no server is left, this returns the failures of all of them.
+            // If no server is left, `try_next` fails with an error that combines the failures of all servers.
             let server = servers.try_next()?;
             attempts.push(async move { (connect_to(&server, application_name).await, server) });
         }
 
+        // `follows_primary` means that the connection string lists several servers, of which only the primary is suitable.
         let finished_attempt = tokio::select! {
             finished_attempt = attempts.next() => finished_attempt,
             () = sleep(PARALLEL_ATTEMPT_DELAY), if settings.follows_primary() && servers.has_next() => None,
@@ -73,7 +74,8 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
     let doing = format!("connecting to `{settings}`");
     let connected = async {
         let explain_pooler = |failure| settings.explain_if_pooler(failure);
-        // A connection that must be direct sends a startup option that no pooler forwards, and checks for it below.
+        // If no connection pooler is allowed, the login sends a startup option that no pooler forwards. `REQUIRE_DIRECT_SQL` below fails
+        // unless that option has reached the server.
         let options = if settings.may_be_pooled { "" } else { DIRECT_OPTION };
         let logged_in = log_in(settings, application_name, options, &doing).await;
         let (client, connection) = logged_in.map_err(explain_pooler)?;

@@ -79,8 +79,8 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
     }
 }
 
-/// Returns the first key that libpq does not know, if it is safe to print. It is not if it may be part of a password with an
-/// unescaped separator.
+/// Returns the first key that libpq does not know, for use in an error message. Returns `None` if all keys are known, or if the unknown one
+/// may really be the rest of a password that contains an unescaped separator.
 pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
     let index = pairs.iter().position(|(key, _)| !is_libpq_key(key))?;
     let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
@@ -91,7 +91,8 @@ pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> 
     (has_user_or_database && !follows_secret && looks_like_parameter_name(key)).then_some(key)
 }
 
-/// Returns whether libpq could connect with `pairs`. `host=db; port=5432` has libpq's syntax, but is meant for .NET.
+/// Returns whether `pairs` are meant for libpq: they name a host, use only libpq's keys, and have no semicolon in the host or the port.
+/// The last rule excludes a .NET string such as `host=db; port=5432`, which libpq's syntax would read as the host `db;`.
 fn is_libpq(pairs: &Pairs) -> bool {
     let is_valid = |(key, value): &(String, String)| {
         is_libpq_key(key) && !(matches!(&**key, "host" | "port") && value.contains(';'))

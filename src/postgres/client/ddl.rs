@@ -29,7 +29,8 @@ impl SqlSession {
         self.ddl_with_limits(doing, Limits::INHERITED, sql, timeout).await
     }
 
-    /// Runs `sql` like [`ddl`](Self::ddl), but under `limits`. Their lock timeout is replaced with the 500 ms.
+    /// Runs `sql` like [`ddl`](Self::ddl), but with the timeouts in `limits` instead of those that it would inherit from the SQL session.
+    /// The lock timeout is always `LOCK_TIMEOUT`, whatever `limits` says.
     pub async fn ddl_with_limits(
         &self,
         doing: &str,

@@ -61,6 +61,8 @@ impl Deadline {
     }
 }
 
+/// Returns the longest of `inherited` and the statement timeouts in `limits`. There can be two of those, if a string of several statements
+/// switches to a second timeout partway through (`Limits::followed_by`).
 fn longest_timeout(inherited: Duration, limits: Limits) -> Duration {
     let or_unlimited = |timeout: Duration| if timeout.is_zero() { UNLIMITED_WAIT } else { timeout };
     limits.statement_timeouts().map(or_unlimited).fold(inherited, Duration::max)
@@ -74,6 +76,7 @@ mod tests {
     fn the_deadline_follows_the_statement_timeout() {
         let deadline = Deadline::default();
         let wait_seconds = |limits| (deadline.response_timeout(limits) - GRACE).as_secs();
+        // `Limits::INHERITED` overrides nothing, so these limits set only `statement_timeout`.
         let timeout = |seconds| Limits::INHERITED.with_statement(Duration::from_secs(seconds));
 
         // A statement's own timeouts can lengthen the default of 30 s, but not shorten it.

@@ -107,6 +107,7 @@ fn default_tls_files(pairs: &Pairs, home: &str) -> Pairs {
         files.extend([certificate, key]);
     }
     // The default revocation list applies only together with a CA file, and only if no directory of lists is configured.
+    // `sslrootcert=system` selects the system's CAs, and so names no file.
     if let Some(root) =
         configured_or_default("sslrootcert", "root.crt").filter(|(_, path)| path != "system")
     {
@@ -179,6 +180,7 @@ mod tests {
         };
         let found =
             with_defaults(pairs(&[("service", "shop"), ("user", "me")]), &environment).unwrap();
+        // The pairs are in ascending precedence: one from the environment, two from the service, and the two explicit ones.
         let expected =
             [("host", "away"), ("host", "db"), ("user", "u"), ("service", "shop"), ("user", "me")];
         assert_eq!(found, pairs(&expected));

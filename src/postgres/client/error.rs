@@ -128,9 +128,13 @@ mod tests {
 
     #[test]
     fn classes_follow_the_sqlstate() {
+        // These are a shutdown, a startup, too many connections, an exceeded limit, a broken connection, a slot in use, a lock timeout and
+        // a deadlock.
         for transient in ["57P01", "57P03", "53300", "53400", "08006", "55006", "55P03", "40P01"] {
             assert_eq!(classify(transient), FailureClass::Transient, "{transient}");
         }
+        // These are a wrong password, a rejected login, a missing privilege, an unknown database, an unknown table, a dropped database, an
+        // object in the wrong state, and two malformed codes.
         for fixable in ["28P01", "28000", "42501", "3D000", "42P01", "57P04", "55000", "", "9"] {
             assert_eq!(classify(fixable), FailureClass::Fixable, "{fixable}");
         }

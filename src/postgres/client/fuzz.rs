@@ -53,7 +53,8 @@ fn assert_password_is_hidden(text: &str) {
     let (before, after) = text.split_at(middle);
     let url = format!("postgres://relay:{before}hush{after}@db/shop");
 
-    // With `?user=` or the like in the password, this is a valid URL that means something else.
+    // If the password contains `?user=` or another known parameter, the rest of the URL is a valid query. The marker is then not part of a
+    // password, and may be printed, so such an input is skipped.
     let is_known =
         |parameter: &str| parameter.split_once('=').is_some_and(|(key, _)| is_known_parameter(key));
     if url.split_once('?').is_some_and(|(_, query)| query.split('&').all(is_known)) {

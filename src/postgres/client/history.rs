@@ -59,7 +59,7 @@ impl LoginHistory {
     pub(super) fn may_be_rotating(&self) -> bool {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
         let has_logged_in = self.last_server().is_some();
-        // Tests can shorten the grace period through `max_wait`.
+        // `sabotage::max_wait` is a limit with which tests shorten long waits. It has no effect in production.
         has_logged_in && since.elapsed() < PASSWORD_ROTATION_GRACE.min(sabotage::max_wait())
     }
 }
@@ -72,7 +72,8 @@ mod tests {
     async fn only_a_password_that_has_worked_is_retried_and_only_for_a_while() {
         let history = LoginHistory::default();
         assert!(!history.may_be_rotating());
-        history.record_login((Host::Tcp("db".into()), 1));
+        let port = 1;
+        history.record_login((Host::Tcp("db".into()), port));
         assert!(history.may_be_rotating());
         tokio::time::advance(PASSWORD_ROTATION_GRACE).await;
         assert!(!history.may_be_rotating());

@@ -27,7 +27,8 @@ const IGNORED: &str = "\
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     // Without `//`, the URL names only a database on the local host.
     let rest = rest.strip_prefix("//").map_or_else(|| format!("localhost/{rest}"), str::to_owned);
-    // `pairs` starts with the settings before the query. The predicate helps to tell the query from an unescaped password.
+    // `pairs` starts with the login, hosts and database. `split` needs the known parameters because a `?` may also be part of an unescaped
+    // password: it accepts an `@` after the `?` only if all parameters there are known.
     let Url { mut pairs, query } = Url::split(&rest, is_known_parameter)?;
     for parameter in query {
         // A bare `ssl` is `ssl=true`.
@@ -78,6 +79,8 @@ fn take_ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
         Some("true") => true,
         Some(_) => return Err(ConninfoError::UnsupportedValue("`ssl` must be true or false")),
     };
+    // `effective_value` returns the last value of a key. `sslfactory` names the Java class that verifies the server's certificate, and
+    // defaults to `LibPQFactory`.
     let mode = effective_value(pairs, "sslmode").map(str::to_ascii_lowercase);
     let factory = take_value(pairs, "sslfactory");
     let factory = factory.as_deref().map(|it| it.trim_start_matches("org.postgresql.ssl."));

@@ -54,6 +54,7 @@ const UNSUPPORTED: [(&str, &str); 2] = [
 
 /// Returns whether `text` looks like a .NET connection string: it has semicolon-separated entries, and one names the host.
 pub(super) fn has_host_entry(text: &str) -> bool {
+    // A value with another `=`, as in `host=h password=a;b`, indicates libpq's space-separated form.
     let is_host = |(keyword, value): (&str, &str)| {
         libpq_key(&normalize(keyword)) == Some("host") && !value.contains('=')
     };
@@ -86,7 +87,8 @@ pub(super) fn parse_pairs(text: &str) -> Result<Pairs, ConninfoError> {
         follows_secret = libpq_key(&name).is_some_and(is_secret);
     }
 
-    // Before Npgsql 8, `SSL Mode=Require` with `Trust Server Certificate=false` verified the certificate, so that is kept.
+    // Before Npgsql 8, `SSL Mode=Require` with `Trust Server Certificate=false` verified the certificate. The relay verifies it
+    // too, so that a string which was written for an older version does not become less secure.
     let wants_verification = take_value(&mut pairs, "trust").is_some_and(|it| is_false(&it));
     if wants_verification && effective_value(&pairs, "sslmode") == Some("require") {
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));

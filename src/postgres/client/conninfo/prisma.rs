@@ -32,7 +32,8 @@ pub(super) fn to_libpq_pairs(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     }
     pairs.retain(|(key, _)| !is_ignored(key));
 
-    // For Prisma, `sslcert` is the server's CA. Beside libpq's other certificate keys, it stays the client's certificate.
+    // `sslcert` means the server's CA to Prisma, but the client's certificate to libpq. If the URL also has libpq's `sslkey` or
+    // `sslrootcert`, libpq's meaning applies. Otherwise the value moves to `sslrootcert`.
     let has_libpq_certificate_keys =
         ["sslkey", "sslrootcert"].iter().any(|key| effective_value(&pairs, key).is_some());
     let ca_file = if has_libpq_certificate_keys { None } else { take_value(&mut pairs, "sslcert") };

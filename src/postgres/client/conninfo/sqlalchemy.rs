@@ -14,7 +14,8 @@ const IGNORED: [&str; 4] = [
 
 /// Parses `rest`, the part of the URL after `://`.
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
-    // `split` needs the known keys to tell an `@` in the query from a password with an unescaped `?`.
+    // An `@` after the `?` may belong to a value, as in `?user=me@corp`, or may end a password that contains an unescaped `?`. `Url::split`
+    // therefore accepts it only if all keys in the query are known.
     let is_parameter = |key: &str| is_libpq_key(key) || key == "ssl" || IGNORED.contains(&key);
     let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
     let mut hosts = Vec::new();
@@ -42,7 +43,7 @@ pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
 fn with_hosts(mut pairs: Pairs, hosts: &[String]) -> Result<Pairs, ConninfoError> {
     match hosts {
         [] => {}
-        // A single host name, IPv6 address or socket directory has no port to split off.
+        // Only `name:port` has a port to split off. A plain name has no colon, an IPv6 address has several, and a socket path starts with `/`.
         [host] if host.matches(':').count() != 1 || host.starts_with('/') => {
             pairs.push(("host".to_owned(), host.clone()));
         }

@@ -43,6 +43,7 @@ fn a_parameter_may_contain_an_at_sign() {
 #[test]
 fn ssl_true_requires_tls_but_keeps_a_stricter_sslmode() {
     assert_parses_to("postgres://?ssl=true", &[("sslmode", "require")]);
+    // The pair occurs twice: once as it was written, and once as the translation of `ssl=true`.
     assert_parses_to("postgres://?sslmode=verify-full&ssl=true", &[("sslmode", "verify-full"); 2]);
 }
 
