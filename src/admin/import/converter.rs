@@ -112,6 +112,8 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
         }
     };
 
+    // Kafka Connect uses class names, and Debezium Server the lowercase names. pgoutbox's string converter sends a `bytea`
+    // unchanged, so it also replaces the binary converters.
     Encoding::Supported(match name.rsplit('.').next().unwrap_or(name) {
         "SimpleHeaderConverter" if part == "header" => Converter::Simple,
         "StringConverter" | "simplestring" | "binary" => Converter::String,
@@ -148,8 +150,10 @@ pub(super) fn converters(
         }
         match encoding(connector, part) {
             Encoding::Supported(converter) => converters.set(key, converter.name()),
+            // CloudEvents have a route setting of their own, and need no converter.
             Encoding::CloudEvents => {}
-            // The JSON converter supplies Connect's types and column defaults to the Avro encoder.
+            // pgoutbox's Avro encoder takes a converter's output as its input. An envelope or an expanded payload is a struct, which
+            // needs the JSON converter to apply Kafka Connect's types and column defaults. Anything else is passed as a string.
             Encoding::Avro(_) if part == "value" && router.value_is_struct() => converters.set(key, "json"),
             Encoding::Avro(_) => converters.set(key, "string"),
             Encoding::Unsupported(name) => connector.record_difference(DifferenceKind::Encoding, format!(
@@ -158,7 +162,8 @@ pub(super) fn converters(
         }
     }
 
-    // `raw_bytes` lists the parts in which a `bytea` bypasses the JSON converter, as it bypasses a delegate.
+    // A binary converter with a JSON delegate sends a `bytea` unchanged, and everything else as JSON. pgoutbox does the same for
+    // the parts that `raw_bytes` lists.
     let is_raw = |part: &&str| {
         delegate_option(connector, part).is_some()
             && matches!(encoding(connector, part), Encoding::Supported(it) if it.is_json())
@@ -174,6 +179,8 @@ pub(super) fn converters(
         }
         Encoding::Avro(_) if router.value_is_struct() => {
             add_value_settings(connector, router, Converter::Json, &mut converters);
+            // Debezium's default mode, `precise`, writes decimals in Base64, which the Avro encoder could mistake for digits.
+            // They are therefore passed to the encoder as strings.
             let has_precise_decimals = connector.get("decimal.handling.mode").is_none_or(|mode| {
                 !["double", "string"].contains(&&*mode.value.to_ascii_lowercase())
             });
@@ -252,12 +259,14 @@ fn add_value_settings(
 
     if is_enveloped && converter == Converter::JsonWithSchema {
         let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
+        // The environment variable `TOPIC_PREFIX` replaces a prefix with a `${…}` reference that pgoutbox cannot resolve.
         let prefix = reference::translate_for_template(
             prefix.map_or("", |it| it.value.trim()),
             "TOPIC_PREFIX",
         )
         .text;
         let aggregate_type = router.role_template(Role::AggregateType);
+        // This template reproduces Debezium's name for the envelope's schema. `${@table}` expands to `schema.table`.
         converters.set("schema_name", format!("{prefix}.${{@table}}.{aggregate_type}.Value"));
         if router.get("table.field.event.schema.version").is_some() {
             connector.record_difference(

@@ -1,4 +1,7 @@
 //! Builds `source.postgres.url` from the connector's JDBC settings, for `pgoutbox import`. No password is copied into it.
+//!
+//! *Translating* a value converts its `${…}` references to pgoutbox's syntax, and percent-encodes its other text. If that is impossible,
+//! or the value is a secret, the URL refers to an environment variable instead, such as `PGSSLMODE`.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::reference::{ImportedValue, secret_reference, translate_for_url, variable_for};
@@ -32,6 +35,7 @@ pub(super) fn url(connector: &DebeziumConnector) -> ImportedValue {
             ));
             return format!("${{env:{variable}}}");
         }
+        // IPv6 addresses and lists of hosts must keep their punctuation.
         let unescaped_chars = if variable == "PGHOST" { ":[]," } else { "" };
         let mut value = translate_for_url(&setting.value, variable, unescaped_chars);
         notes.append(&mut value.notes);
@@ -84,7 +88,7 @@ fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, ImportedValue
         {
             continue;
         }
-        // libpq's variables have no underscore after the prefix, as in `PGSSLCERT`.
+        // `variable_for` gives `PG_SSLCERT`, for example. Removing the first underscore gives libpq's spelling, `PGSSLCERT`.
         let variable = variable_for("PG", libpq_name).replacen('_', "", 1);
         let unescaped_chars = "/";
         let mut value = translate_for_url(&setting.value, &variable, unescaped_chars);

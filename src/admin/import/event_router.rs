@@ -82,6 +82,7 @@ impl<'a> EventRouter<'a> {
         let mut unsupported_transforms = Vec::new();
         let mut regex_router = None;
         for name in names {
+            // Only the first RegexRouter after the EventRouter can be imported. Any other is listed as unsupported below.
             if prefix.is_some() && regex_router.is_none() {
                 regex_router = RegexRouter::of(connector, name);
                 if regex_router.is_some() {
@@ -147,7 +148,8 @@ impl<'a> EventRouter<'a> {
         option.strip_prefix(&self.prefix)
     }
 
-    /// Returns how a route refers to `column`. The name is quoted if it would otherwise mean a role with another column.
+    /// Returns how a route refers to `column`. In a route, an unquoted name such as `id` means the role of that name. If this role
+    /// is mapped to a different column, the name is put in double quotes, so that it means the column.
     pub(super) fn column_reference(&self, column: &str) -> String {
         let shadows_column =
             |(role, role_column): &(Role, String)| role.name() == column && role_column != column;
@@ -163,7 +165,8 @@ impl<'a> EventRouter<'a> {
         format!("${{{}}}", self.column_reference(column))
     }
 
-    /// Returns the route template that inserts the role's value. It names a custom column, and otherwise the role.
+    /// Returns the route template that inserts the role's value. That is `${role}` if the role's column has a default name, and
+    /// otherwise `${column}`.
     pub(super) fn role_template(&self, role: Role) -> String {
         let is_custom_column = |(known, column): &&(Role, String)| {
             *known == role && !role.default_columns().contains(&column.as_str())
@@ -176,8 +179,8 @@ impl<'a> EventRouter<'a> {
         column.unwrap_or_else(|| format!("${{{}}}", role.name()))
     }
 
-    /// Computes the field `columns`. It includes Debezium's defaults, such as `aggregateid`, because a table may also have a
-    /// column with the role's name, such as `aggregate_id`.
+    /// Computes the field `columns`. Even Debezium's default names, such as `aggregateid`, are listed. Without that, pgoutbox would
+    /// prefer a column with the role's own name, such as `aggregate_id`, in a table that has both.
     fn read_columns(&self) -> Vec<(Role, String)> {
         let named = COLUMN_OPTIONS.iter().filter_map(|(role, options)| {
             let [role_name, debezium_default] = role.default_columns();

@@ -25,10 +25,12 @@ use crate::config::{ConfigError, Location};
 /// How deeply forms may be nested. Deeper text is ignored.
 const MAX_DEPTH: usize = 5;
 
-/// The limit on the values, words and lines that are read from one file, including its embedded texts.
+/// The limit on the *items* that are read from one file, including its embedded texts. An item is a unit of parsing work: a YAML
+/// or JSON value, a word of a script, or a line.
 const MAX_ITEMS: usize = 200_000;
 
-/// How many items an unreadable embedded text counts as, at most.
+/// The most items that are counted for an embedded text that fails to parse. It is a small share of [`MAX_ITEMS`], so that one
+/// large, malformed text does not make the whole file fail.
 const MAX_ITEMS_PER_UNREADABLE_TEXT: usize = MAX_ITEMS / 20;
 
 /// The limit on the total size of the embedded texts in one file.
@@ -68,7 +70,7 @@ pub(super) struct FileContents {
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     pub(super) options: Options,
-    /// The name of its Strimzi `KafkaConnect`.
+    /// The name of the `KafkaConnect` resource that runs the connector, if it is deployed with the Strimzi operator.
     pub(super) cluster: Option<String>,
     /// The assumptions that were made while reading the connector, as sentences for the import's summary.
     pub(super) assumptions: Vec<String>,
@@ -122,7 +124,7 @@ impl FileContents {
         let read = self.read(text, line);
         self.depth -= 1;
         if let Err(error) = read {
-            // The parser may have built many values before it failed, so each byte counts as one.
+            // It is unknown how many values the parser built before it failed, so each byte of the text counts as one item.
             self.count_towards_limits(text.len().min(MAX_ITEMS_PER_UNREADABLE_TEXT))?;
             self.unreadable.push(error);
         }

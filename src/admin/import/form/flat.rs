@@ -33,9 +33,10 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     contents.count_towards_limits(text.lines().count())?;
     let variables = parse_variables(text, line);
     let mut properties = properties::parse(text, line);
-    // Debezium Server runs with this Quarkus profile, whose entries take precedence.
+    // Debezium Server runs with the Quarkus profile `prod`, whose entries override the plain ones. They are sorted to the end,
+    // because the last value of a repeated option wins.
     properties.sort_by_key(|entry| entry.path.starts_with(PROD_PROFILE_PREFIX));
-    // The text is an environment if more than half of its entries look like variables.
+    // Every variable also parses as a property. The text is an environment if more than half of its entries are variables.
     let is_environment = variables.len() * 2 > properties.len();
     let entries = if is_environment { &variables } else { &properties };
     let container_image = None;
@@ -119,7 +120,9 @@ fn option_name(name: &str) -> String {
     words.collect::<Vec<_>>().join(".")
 }
 
-/// Restores the names of transforms and predicates, whose capitals and dashes are lost in a variable's name.
+/// Restores the spelling of *aliases*, the names that the options `transforms` and `predicates` list, within other options' names.
+/// A variable's name loses their capitals and dashes. For example, with `transforms=My-Box`, the option `transforms.my.box.type`
+/// becomes `transforms.My-Box.type`.
 fn restore_alias_spelling(mut options: Options) -> Options {
     const MAX_ALIASES: usize = 100;
 

@@ -6,8 +6,8 @@ use serde::de::IgnoredAny;
 use super::{FileContents, line_after, tree};
 use crate::config::{ConfigError, Location};
 
-/// How many items each top-level value adds to the count that limits the work for one file. Starting a parser costs as
-/// much as reading several values.
+/// `FileContents` limits the work for one file by counting *items*, normally one for each parsed value. Each top-level value counts
+/// as this many more, because it starts a new YAML parser.
 const PARSER_START_COST_ITEMS: usize = 10;
 
 /// Whether a text that begins with `first_line` looks like JSON. `{{` begins a Helm template instead.
@@ -58,11 +58,12 @@ fn to_standard_json(text: &str) -> String {
                 while chars.next_if(|c| *c != '\n').is_some() {}
             }
             '$' if chars.peek() == Some(&'{') => {
-                // `name` includes the opening brace, but not the closing one.
+                // Put `${NAME}` in quotes. `name` is `{NAME`, so the dollar sign and the closing brace are added back.
                 let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
                 out.push_str(&format!("\"${name}}}\""));
             }
             '}' | ']' => {
+                // A trailing comma is replaced by a space, so that the columns in error messages stay correct. `comma` is its index.
                 if let Some(comma) = out.trim_end().strip_suffix(',').map(str::len) {
                     out.replace_range(comma..=comma, " ");
                 }

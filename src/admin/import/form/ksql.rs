@@ -35,8 +35,10 @@ pub(super) fn is_ksql(text: &str) -> bool {
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let mut cursor = Cursor { rest: text, line };
     while let Some([name]) = cursor.take(&STATEMENT_START) {
+        // The statement's name becomes the option `name`. An *implied* setting is one that the import adds, and never reports as unused.
         let mut settings = vec![Setting::implied("name", name)];
         loop {
+            // Skip to the next entry. The 0 is the number of capture groups.
             cursor.take::<0>(&SEPARATOR);
             if cursor.rest.starts_with(')') {
                 break;

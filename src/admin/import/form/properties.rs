@@ -27,6 +27,7 @@ pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
         }
 
         let (key, value) = split_entry(&line);
+        // The value is the end of the line, so the difference in length is its offset. Columns count from 1.
         let column = line.len().saturating_sub(value.len()).saturating_add(1);
         entries.push(Scalar {
             path: unescaped(key),
@@ -100,6 +101,7 @@ mod tests {
     #[test]
     fn an_entry_has_the_line_and_column_of_its_value() {
         let [_, slot] = &*parse("x=1\nslot.name = orders", 1) else { panic!("two") };
+        // The value follows the 12 characters of `slot.name = `.
         assert_eq!(slot.location, Location { line: 2, column: 13 });
     }
 

@@ -51,7 +51,7 @@ pub(super) fn read_http(
             let body = body.split("\n>").next().unwrap_or(body);
             contents.read_embedded(body, line_after(head, line))?;
         }
-        // The separator contains one more line break.
+        // The next request begins one line after this one ends, because `split` has removed the line break before `###`.
         line = line_after(request, line).saturating_add(1);
     }
     Ok(())

@@ -45,10 +45,12 @@ fn is_connector(spec: &Tree) -> bool {
     spec.text_at("class").is_some() && spec.at("config").or_else(|| spec.at("configs")).is_some()
 }
 
+/// Returns a connector's options and its class. Strimzi has the options under `config`, and Confluent under `configs`.
 fn connector_settings(spec: &Tree) -> Vec<Setting> {
+    let no_prefix = "";
     [
-        settings_under(spec, "config", ""),
-        settings_under(spec, "configs", ""),
+        settings_under(spec, "config", no_prefix),
+        settings_under(spec, "configs", no_prefix),
         settings_under(spec, "class", CONNECTOR_CLASS_OPTION),
     ]
     .concat()

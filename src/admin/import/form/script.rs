@@ -2,6 +2,9 @@
 //!
 //! A connector can be in any word or here-document, whichever command receives it, or in environment variables.
 //! `FileContents` collects what the imported file holds, with one `Candidate` for each connector that is found.
+//!
+//! The lexer in `shell` splits the script into `Word`s, and rewrites a variable whose value it does not know as `${env:NAME}`.
+//! The words of one command or pipeline have the same `pipeline_id`. The module `flat` recognizes the environment variables.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -13,8 +16,8 @@ use super::{Candidate, FileContents, MAX_ITEMS, NO_LOCATION, flat, static_regex}
 use crate::admin::import::options::Setting;
 use crate::config::{ConfigError, Location, Scalar};
 
-/// What the shell lexer makes of an unescaped `${routedByValue}`, which it mistakes for a variable. The author meant the
-/// capture group of Debezium's default `route.topic.regex`.
+/// In Debezium's topic templates, `${routedByValue}` stands for the value of the routing column. If a script does not escape it,
+/// the lexer takes it for a shell variable and rewrites it to this text. This module changes it back.
 const ROUTED_BY_VALUE_AS_VARIABLE: &str = "${env:routedByValue}";
 
 /// Whether a line of `text` runs a command that is commonly used to deploy a connector.
@@ -41,6 +44,7 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     })?;
     contents.count_towards_limits(words.len())?;
 
+    // A request to `…/connectors/NAME/config` has the connector's name in its URL, which is another word of the same pipeline.
     let connector_names_by_pipeline: HashMap<usize, &str> = words
         .iter()
         .filter_map(|word| Some((word.pipeline_id, name_in_url(&word.text)?)))
@@ -88,7 +92,7 @@ fn name_in_url(word: &str) -> Option<&str> {
 /// `${routedByValue}`, and records the assumptions about the script's variables.
 fn apply_script_context(candidate: &mut Candidate, word: &Word, name: Option<&str>) {
     if let Some(name) = name {
-        // An implied setting is never reported as unused.
+        // An *implied* setting is one that the import adds, and so never reports as an unused option.
         candidate.options.set_default(Setting::implied("name", name));
     }
     if !word.substituted_variables.is_empty() {
@@ -114,7 +118,8 @@ fn read_environments(contents: &mut FileContents, words: &[Word]) -> Result<(), 
     for command in words.chunk_by(|a, b| a.pipeline_id == b.pipeline_id) {
         let variables: Vec<Scalar> = command.iter().filter_map(parse_assignment).collect();
         if command.iter().any(|word| word.text == "run") {
-            // The container image is recognized by its form, as in `debezium/connect`.
+            // The image is taken to be the last word that contains "connect" and is not an assignment. It must also have a slash,
+            // as in `debezium/connect`.
             let mut texts = command.iter().map(|word| word.text.as_str());
             let image = texts.rfind(|text| text.contains("connect") && !text.contains('='));
             flat::add_if_recognized(
