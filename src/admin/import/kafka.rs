@@ -1,7 +1,7 @@
 //! Builds a `kafka` sink from the properties of the connector's Java producer, for `pgoutbox import`.
 //!
-//! Each value is translated together with the name of an environment variable, which replaces the value if it has a
-//! reference that pgoutbox cannot resolve.
+//! A value can contain references, such as `${HOST}`. `translate_value(value, variable)` converts them to pgoutbox's syntax. If that
+//! is impossible, the result refers to the environment variable `variable` instead, which the user must set.
 
 mod login;
 mod certificates;
@@ -86,7 +86,8 @@ fn brokers(producer: Producer<'_>) -> ImportedValue {
             notes: vec![note.to_owned()],
         };
     };
-    // Java ignores the listener in `PLAINTEXT://kafka:9092`.
+    // The Java client ignores the listener name in `PLAINTEXT://kafka:9092`, so it is removed. If there is a `$` before the `://`,
+    // that text belongs to a reference, which must stay intact.
     let brokers = setting.items().map(|broker| match broker.split_once("://") {
         Some((listener, address)) if !listener.contains('$') => address,
         _ => broker,
@@ -94,7 +95,8 @@ fn brokers(producer: Producer<'_>) -> ImportedValue {
     translate_value(&brokers.collect::<Vec<_>>().join(","), "KAFKA_BROKERS")
 }
 
-/// Records a difference for each custom partitioner, interceptor and serializer, because pgoutbox cannot run Java classes.
+/// Adds each custom partitioner, interceptor and serializer to the differences from Debezium that the import reports to the user,
+/// because pgoutbox cannot run Java classes.
 fn report_plugins(producer: Producer<'_>) {
     let is_custom_partitioner = |class: &&Setting| !class.value.ends_with(".DefaultPartitioner");
     let custom_partitioner = producer.get("partitioner.class").filter(is_custom_partitioner);
@@ -134,6 +136,7 @@ fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
         match name {
             // For `partitions` and `replication.factor`, -1 selects the default of the broker.
             "partitions" | "replication.factor" if setting.value == "-1" => {}
+            // These options select topics, whereas `create_topics` applies to all of them.
             "include" | "exclude" => {}
             "partitions" => topics.set_with_comments(notes, "partitions", text),
             "replication.factor" => topics.set_with_comments(notes, "replication_factor", text),

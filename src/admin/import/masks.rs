@@ -33,6 +33,7 @@ pub(super) fn reject_masked_columns(
     let mut count = 0;
     for (name, setting) in connector.read_with_prefix("column.") {
         // An include list hides the columns that it does not match. The other options affect those that they match.
+        // An include list is checked only against the additional columns: a working connector already includes the roles' columns.
         let (verb, columns, hides_matching_columns) = match name.split('.').next() {
             Some("mask") => ("masks", &sent_columns, true),
             Some("truncate") => ("truncates", &sent_columns, true),
@@ -72,10 +73,12 @@ fn matcher<'a>(
     setting: &'a Setting,
     tables: &Tables,
 ) -> Result<impl Fn(&str) -> bool + 'a, String> {
-    // Only the variant of the regex that must match the whole text is needed.
+    // `compile_regex` returns a regex that must match the whole text, and an unanchored one. Debezium matches its patterns against
+    // the whole of `schema.table.column`, and ignores case.
     let [full_match, _] =
         compile_regex(&format!("(?i){}", setting.items().collect::<Vec<_>>().join("|")))?;
-    // If a table name is guessed, or has a wildcard or a variable, any mention of the column counts as a match.
+    // The full column name is unknown if the import had to guess the table, or if the table's name has a wildcard or a `${…}`
+    // variable. To be safe, any pattern that contains the column's name then counts as a match.
     let has_uncertain_tables =
         tables.is_guessed || tables.outbox.iter().any(|name| name.contains(['*', '{']));
     let tables: Vec<String> = tables.outbox.iter().map(|name| unquoted_lowercase(name)).collect();

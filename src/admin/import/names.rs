@@ -70,6 +70,7 @@ impl Expander {
                 Ok([vec![String::new()], self.expand(sub)?].concat())
             }
             HirKind::Repetition(Repetition { sub, max, .. }) => {
+                // Any other repetition becomes `*`. That counts as exact only for an unbounded run of any characters, such as `.*`.
                 let repeats_any_char =
                     matches!(sub.kind(), HirKind::Class(class) if is_dot_or_negated(class));
                 if !repeats_any_char || max.is_some() {
@@ -108,7 +109,7 @@ impl Expander {
 
     fn expand_class(&mut self, class: &Class) -> Vec<String> {
         let members = members(class);
-        // In `public.outbox`, the dot that matches any character is meant literally.
+        // Users write `public.outbox` without escaping the dot. A single "any character" is therefore taken to be a literal dot.
         if is_dot_or_negated(class) && contains(class, '.') {
             vec![".".to_owned()]
         } else if members.len() > MAX_CLASS_CHARS {

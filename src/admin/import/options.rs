@@ -128,7 +128,8 @@ impl Options {
         }
     }
 
-    /// Returns the sorted names and values, except the option `name`, so that two configurations can be compared.
+    /// Returns the sorted names and values, so that two configurations can be compared. The option called "name" is left out, so
+    /// connectors that differ only in their names compare equal.
     pub(super) fn comparison_key(&self) -> Vec<(&str, &str)> {
         let settings = self.settings.iter().filter(|setting| setting.name != "name");
         let mut pairs: Vec<_> = settings.map(|it| (it.name.as_str(), it.value.as_str())).collect();

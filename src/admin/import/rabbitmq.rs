@@ -1,7 +1,8 @@
 //! Converts Debezium Server's RabbitMQ options to a `rabbitmq` sink and a route's destination, for `pgoutbox import`.
 //!
-//! Each value is translated together with the name of an environment variable, such as `AMQP_HOST`, which replaces the
-//! value if it is a secret or cannot be resolved.
+//! The `translate_…` functions convert the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result refers
+//! to the environment variable in their second argument instead, such as `AMQP_HOST`. `secret_reference` does the same, but never copies
+//! literal text. Each result has the `text` to write, and `notes` that become YAML comments.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -48,10 +49,11 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     };
 
     let is_tls = wants_tls || uri.is_tls;
+    // So far, the mapping has an entry only if `url` was set above, from a variable.
     let has_url = !rabbitmq.is_empty();
     if !has_url {
         let (scheme, port) = if is_tls { ("amqps", "5671") } else { ("amqp", "5672") };
-        // The last argument lists the characters that are not percent-encoded, which an IPv6 address needs.
+        // The last argument lists the characters to exempt from percent-encoding. Only the host has any, for an IPv6 address.
         let parts = [
             translate_for_url(text("host").or(uri.host).unwrap_or("localhost"), "AMQP_HOST", ":[]"),
             translate_for_url(text("port").or(uri.port).unwrap_or(port), "AMQP_PORT", ""),
@@ -182,7 +184,8 @@ pub(super) fn set_destination(
     route: &mut Mapping,
 ) {
     let get = |option: &str| connector.get(&format!("{PREFIX}{option}"));
-    // This closure, `routing_key` and `exchange` all give a pair of YAML comments and a value.
+    // Translates an option that names a fixed exchange or routing key. The result is `(YAML comments, value)`, which is also the
+    // form of `routing_key` and `exchange` below.
     let static_value = |option: &str, variable: &str| {
         get(option)
             .map(|it| translate_for_template(&it.value, variable))

@@ -110,7 +110,8 @@ impl<'a> Lexer<'a> {
             }
         }
 
-        // Track assignments. Appending with `NAME+=…`, or assigning a second time, makes the value unknown.
+        // If the word is an assignment, record the variable's value. The name is taken from the raw text, `start`, because a quoted
+        // name assigns nothing. The value is unknown after `NAME+=…`, after a second assignment, or if any part of it is unknown.
         let name = start.split(|c| !is_name_char(c)).next().unwrap_or_default();
         if start.strip_prefix(name).is_some_and(|rest| rest.starts_with(['=', '+'])) {
             let value = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
@@ -135,6 +136,7 @@ impl<'a> Lexer<'a> {
             let delimiter = raw_delimiter.replace(['\'', '"', '\\'], "");
             let line = self.line;
             let start = self.rest;
+            // Consume the lines through the delimiter's. `length` counts the bytes before that line, which are the body.
             let mut length = 0;
             while !self.rest.is_empty() {
                 let is_last = self.take_while(|c| c != '\n').trim() == delimiter;
@@ -152,7 +154,8 @@ impl<'a> Lexer<'a> {
                 // Point the lexer at the body, and then restore its position.
                 let saved_rest = std::mem::replace(&mut self.rest, body);
                 let saved_line = self.line;
-                self.read_expanded_until(&mut text, None);
+                let closing_quote = None;
+                self.read_expanded_until(&mut text, closing_quote);
                 self.rest = saved_rest;
                 self.line = saved_line;
             } else {
@@ -201,7 +204,7 @@ impl<'a> Lexer<'a> {
         } else if self.eat("(") {
             self.depth += 1;
             self.read_commands();
-            // An excessive depth is kept, so that the outer levels stop too.
+            // If a limit was exceeded, `depth` is not restored. That keeps `exceeds_limits` true, so the enclosing commands stop too.
             if !self.exceeds_limits() {
                 self.depth -= 1;
             }
@@ -223,7 +226,8 @@ impl<'a> Lexer<'a> {
             self.expand_variable(name, modifier)
         } else if self.rest.starts_with(is_name_char) {
             let name = self.take_while(is_name_char);
-            self.expand_variable(name, "")
+            let modifier = "";
+            self.expand_variable(name, modifier)
         } else {
             sign.to_string()
         };
@@ -239,7 +243,8 @@ impl<'a> Lexer<'a> {
     fn expand_variable(&mut self, name: &str, modifier: &str) -> String {
         let operator = modifier.strip_prefix(':').unwrap_or(modifier);
         let default = operator.strip_prefix(['-', '=']).map(|it| it.trim_matches(['"', '\'']));
-        // Other modifiers, such as `${NAME%suffix}`, transform the value. A digit begins a positional parameter.
+        // A default (`-`, `=`) or an error message (`?`) leaves a set variable's value unchanged. Other modifiers, such as
+        // `${NAME%suffix}`, transform it, which is not evaluated here. Positional parameters, such as `$1`, are unknown too.
         let keeps_value = modifier.is_empty() || default.is_some() || operator.starts_with('?');
         if self.exceeds_limits() || !keeps_value || name.starts_with(|c: char| c.is_ascii_digit()) {
             return UNKNOWN_VALUE.to_owned();

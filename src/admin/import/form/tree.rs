@@ -3,6 +3,7 @@
 //! Any node can be a connector, a container's environment, or a string that embeds another format, such as a script.
 //! An environment variable is represented as a `Scalar`, whose `path` is the variable's name.
 //! [`FileContents`] collects the connectors and workers that are found, and limits how much nested content is read.
+//! The module `flat` recognizes them in environment variables, and `resource` in Kubernetes resources.
 
 use super::{FileContents, NO_LOCATION, flat, resource};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
@@ -73,9 +74,11 @@ impl DocumentVisitor<'_> {
             TreeContent::Map(_) if tree.text_at(CONNECTOR_CLASS_OPTION).is_some() => {
                 self.add_connector(tree, parent.name)
             }
+            // The map has Debezium Server's properties. Once flattened, they are read like its environment variables.
             TreeContent::Map(_) if tree.text_at("debezium.source.connector.class").is_some() => {
                 self.read_environment(tree.scalars(), image)
             }
+            // Any other map may be a container's environment, and may also have connectors further down.
             TreeContent::Map(entries) => {
                 let is_variable = |name: &str| {
                     name.starts_with("debezium.") || !name.contains(char::is_lowercase)
@@ -97,6 +100,7 @@ impl DocumentVisitor<'_> {
         let scalars = tree.scalars();
         let mut options = Options::of(scalars.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
         if let Some(name) = name {
+            // An *implied* setting is one that the import adds, and so never reports as an unused option.
             options.set_default(Setting::implied("name", name));
         }
         self.contents.add_connector(options);
@@ -123,7 +127,8 @@ impl DocumentVisitor<'_> {
     }
 }
 
-/// Whether a list item only sets a variable. With a line break or a quote, it could also embed a script or JSON.
+/// Whether a list item only sets a variable, and so need not be searched further. This is false for an item with a line break or a
+/// quote, which could also embed a script or JSON.
 fn is_assignment(item: &Tree) -> bool {
     item.text().is_some_and(|text| !text.contains(['\n', '"']))
         && variable_from_list_item(item).is_some()
@@ -133,6 +138,7 @@ fn is_assignment(item: &Tree) -> bool {
 fn variable_from_map_entry((name, value): &(String, Tree)) -> Option<Scalar> {
     let text = match &value.content {
         TreeContent::Text(text) => text.clone(),
+        // Compose takes a variable without a value from its own environment.
         TreeContent::Null => env_reference(name),
         TreeContent::List(_) | TreeContent::Map(_) => return None,
     };

@@ -43,6 +43,7 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
         }
     };
 
+    let no_conversion = None;
     if let Some(store) = producer.get("ssl.truststore.location") {
         let is_pem = truststore_type.as_deref() == Some("PEM");
         set_path(
@@ -54,10 +55,12 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
     match (producer.get("ssl.keystore.location"), keystore_type.as_deref()) {
         (None, _) => {}
         (Some(store), Some("PEM")) => {
-            set_path("ssl.certificate.location", &store.value, None);
-            set_path("ssl.key.location", &store.value, None);
+            set_path("ssl.certificate.location", &store.value, no_conversion);
+            set_path("ssl.key.location", &store.value, no_conversion);
         }
-        (Some(store), Some("PKCS12")) => set_path("ssl.keystore.location", &store.value, None),
+        (Some(store), Some("PKCS12")) => {
+            set_path("ssl.keystore.location", &store.value, no_conversion)
+        }
         (Some(store), _) => {
             set_path(
                 "ssl.keystore.location",
@@ -67,7 +70,8 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
         }
     }
 
-    // A PEM truststore needs no password. Reading the option keeps it from being reported as not imported.
+    // The import reports every option that it has not looked up. A PEM truststore needs no password, so this lookup only
+    // prevents that report.
     producer.get("ssl.truststore.password");
     for (java_name, librdkafka_name, variable) in SECRETS {
         if let Some(setting) = producer.get(java_name) {

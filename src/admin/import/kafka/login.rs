@@ -1,7 +1,7 @@
 //! Converts the Java producer's SASL and JAAS settings to those of the `kafka` sink, for `pgoutbox import`.
 //!
-//! Secrets are never copied. Each value is translated together with the name of an environment variable, such as
-//! `KAFKA_PASSWORD`, which replaces the value if it is a secret or cannot be resolved.
+//! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result
+//! refers to the environment variable `variable` instead. `secret_reference` does the same, but never copies literal text.
 //! The result has the `text` to write into the YAML, and `notes` that become comments on it.
 
 use super::Producer;
@@ -28,7 +28,7 @@ pub(super) fn add_sasl_settings(
 ) -> Result<(), ConfigError> {
     let jaas = producer.get("sasl.jaas.config").map_or("", |setting| &setting.value);
     let handler = producer.get("sasl.login.callback.handler.class");
-    // Reading this option keeps it from being reported as not imported.
+    // The import reports every option that it has not looked up. This option is not needed, so the lookup only prevents that report.
     producer.get("sasl.client.callback.handler.class");
 
     let Some(mechanism) = producer.get("sasl.mechanism") else {
@@ -62,7 +62,8 @@ pub(super) fn add_sasl_settings(
         ("OAUTHBEARER", None) => {
             let note =
                 "Set a command that prints a token; the connector uses a Java class for this.";
-            kafka.set_with_comments(vec![note.to_owned()], "token_command", "kafka-token");
+            let placeholder_command = "kafka-token";
+            kafka.set_with_comments(vec![note.to_owned()], "token_command", placeholder_command);
         }
         _ => add_password_login(properties, jaas),
     }
@@ -117,6 +118,7 @@ fn add_oidc_client(properties: &mut Mapping, url: &Setting, jaas: &str) {
         properties.set_with_comments(scope.notes, "sasl.oauthbearer.scope", scope.text);
     }
 
+    // Each `extension_NAME="VALUE"` becomes `NAME=VALUE`.
     let extensions = jaas.split("extension_").skip(1).filter_map(|rest| {
         let (name, rest) = rest.split_once("=\"")?;
         let (value, _) = rest.split_once('"')?;
