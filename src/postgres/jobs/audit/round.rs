@@ -1,8 +1,9 @@
 //! Runs the periodic *rounds* of the background audit, for the auditor task.
 //!
 //! A round scans the tables for *unaccounted* rows, which are processed but have no receipt, and then expires old
-//! receipts. The tables share a budget of bytes to read, and an unfinished scan continues in the next round. An audited
-//! table's receipt horizon advances to the expiry's *cutoff* only after a scan has compared the rows before that time.
+//! receipts. The tables share a budget of bytes to read, and an unfinished scan continues in the next round. //!
+//! The [`Expiry`] of a round chooses a *cutoff*: the time before which a table's receipts are old enough to be deleted. An audited
+//! table's receipt horizon advances to the cutoff only after a scan has compared the earlier rows with their receipts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -97,11 +98,12 @@ impl AuditRounds {
             scope.stored_progress.cursors.as_deref().and_then(|it| serde_json::from_str(it).ok());
         let mut stored_cursors: BTreeMap<u32, AuditCursor> = stored_cursors.unwrap_or_default();
         for (oid, table) in &scope.catalog.tables {
-            // A revoked privilege must not expire the receipts of a table that was audited before.
-            let is_readable = table.may_select() || stored_cursors.contains_key(oid);
+            // A table that was audited before still counts as audited if the privilege to read it has since been revoked. Its receipts
+            // would otherwise expire without a scan.
+            let is_or_was_readable = table.may_select() || stored_cursors.contains_key(oid);
             // The expectation says which of the table's rows need a receipt.
             let Some(expected) = scope.expectation(table) else { continue };
-            if expected.receipts_needed_since.is_none() || !is_readable {
+            if expected.receipts_needed_since.is_none() || !is_or_was_readable {
                 continue;
             }
 
@@ -109,6 +111,7 @@ impl AuditRounds {
                 cursors.entry(*oid).or_insert(stored_cursors.remove(oid).unwrap_or_default());
             // A table is scanned only once for each cutoff.
             let cutoff = horizons.remove(oid).filter(|time| cursor.cutoff != Some(*time));
+            // A running scan continues unless the table's name, the relay's slots or the time since which receipts are needed has changed.
             let is_running = self
                 .running
                 .get(oid)
@@ -146,6 +149,7 @@ impl AuditRounds {
         let mut budget = self.bytes_per_round();
         while let Some((remaining, oid)) = queue.pop() {
             let Some(mut scan) = self.running.remove(&oid) else { continue };
+            // The remaining budget is divided among this scan and those that are still in the queue.
             let share = budget / (queue.len() as u64 + 1);
             let result = self.scan_until(&mut scan, remaining.saturating_sub(share)).await;
             budget = budget.saturating_sub(remaining - scan.comparison.scan.remaining_bytes());
@@ -183,6 +187,7 @@ impl AuditRounds {
                 return Ok(true);
             }
             if comparison.scan.remaining_bytes() <= bytes_to_leave {
+                // Before the scan pauses, the rows that it has buffered are compared with their receipts, which frees their memory.
                 comparison.compare_batch(self.audit.session.get().await?).await?;
                 return Ok(false);
             }
@@ -206,7 +211,8 @@ impl AuditRounds {
             server_run.verify(audit_store.session).await?;
             comparison.store_unaccounted(audit_store.session).await?;
             warn!(table = %table.name, rows = comparison.unaccounted.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
-            // The stored list has a size limit. Rows that did not fit must be compared again, so the cursor stays.
+            // The stored list of unaccounted rows has a size limit. If that is reached, some rows may not have fit. The table then keeps
+            // its old cursor and receipt horizon, so that a later scan finds those rows again.
             if audit_store.list_unaccounted().await?.len().max(comparison.unaccounted.len())
                 >= MAX_UNACCOUNTED
             {
@@ -217,9 +223,9 @@ impl AuditRounds {
         let oid = table.oid;
         let bytes = comparison.scan.total_bytes();
         let (mut cursor, horizon) = scan.finish();
-        // The table pauses for an hour per round's budget that its scan has read, which limits the cost of large tables.
+        // Large tables are scanned less often. If this scan has read as much as n rounds may read, the next one waits for n hours.
         let pause_hours = (bytes as f64 / self.bytes_per_round() as f64).min(MAX_SCAN_PAUSE_HOURS);
-        // Only tests limit the wait further.
+        // `max_wait` is unlimited, except in tests that shorten long waits.
         let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
         if pause > ROUND_INTERVAL {
             cursor.next_scan =
@@ -239,7 +245,8 @@ impl AuditRounds {
         AuditRound { scope, cursors, .. }: &AuditRound,
     ) -> Result<(), Failure> {
         let audit_store = self.audit.findings().await?;
-        // This is the earliest time of any table. It is `None` if any of the times is unknown.
+        // The rows committed before `until` are processed by every shard, and compared in every table. `None` sorts first, so the
+        // result is `None` if any of those times is unknown.
         let until = cursors.values().map(|it| it.until).fold(scope.processed_until(), Option::min);
         let accounted_until =
             if audit_store.list_unaccounted().await?.is_empty() { until } else { None };

@@ -1,4 +1,4 @@
-//! Reads the tables and stored states on which an audit works. It also words the reasons why a table is not audited,
+//! Reads the tables and stored states on which an audit works. It also explains why a table is not audited,
 //! for `pgoutbox audit` and the diagnostic checks.
 
 use std::sync::Arc;
@@ -64,6 +64,7 @@ impl AuditScope {
 
     /// Returns the rows of `table` that need a receipt, or `None` if no shard has a usable state.
     pub(super) fn expectation(&self, table: &Arc<Table>) -> Option<Expectation> {
+        // Any shard's state serves to create the expectation. The loop then adds the rows that each shard is responsible for.
         let mut expected =
             Expectation::new(&self.relay, table, self.states().next()?, &self.relays);
         for state in self.states() {
@@ -75,6 +76,7 @@ impl AuditScope {
 
     /// Returns the time before which every committed row is processed, or `None` if that is unknown for any shard.
     pub(super) fn processed_until(&self) -> Option<Timestamp> {
+        // `None` sorts first, so one unknown time makes the minimum unknown.
         self.states().map(State::processed_until).min().flatten()
     }
 }
@@ -86,7 +88,8 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
     } else if table.creation_time().is_none() {
         "it has no `created_at` column, which tells new rows from updated ones"
     } else if table.receipt_signature().is_none() {
-        // Rows are matched by their ID, and `pgoutbox.parked` formats a timestamp differently.
+        // The signature describes the columns by which rows are matched with receipts and parked events. A table whose ID is a
+        // timestamp has none, because `pgoutbox.parked` formats such an ID differently from the table.
         "its ID is a timestamp"
     } else if state.receipt_horizon(table.oid, table).is_none() {
         "the relay has not started to expect receipts for it"
@@ -104,8 +107,10 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
 /// horizon by that maximum lead proves that its row was written after the horizon.
 pub fn postponement_reason(state: &State, table: &Table) -> Option<String> {
     let column = table.creation_time().filter(|it| it.max_lead_micros > 0)?;
+    // `surely_after` adds the maximum lead to a time, so `from` is the lowest value of the column that is audited.
     let from = column.surely_after(state.receipt_horizon(table.oid, table)?.time);
-    // Local time can also be behind UTC, so new rows may take as long again to reach that value.
+    // The writer's time zone can instead be behind UTC. The values of new rows then reach `from` hours after UTC does, so the
+    // same margin is added again.
     let postponed_until = column.surely_after(from);
     (Timestamp::now() < postponed_until).then(|| {
         format!("table `{}` is audited only where {} is {from} or later, because that column has no time zone", table.name, column.sql)

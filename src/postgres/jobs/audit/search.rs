@@ -34,7 +34,8 @@ pub(super) struct WantedKeys {
 /// The state that is carried from the search for one batch of rows to the next.
 #[derive(Debug, Default)]
 pub(super) struct ReceiptSearch {
-    /// The write time of the previous search's first match. Neighboring rows usually have their receipts after that.
+    /// The write time of the receipt that the previous search matched first. The next batch has the following rows of the table,
+    /// whose receipts were usually written after this time, so the next search starts here.
     hint: Option<Timestamp>,
     /// The creation time of the oldest wanted event that is still parked.
     pub(super) oldest_parked: Option<Timestamp>,
@@ -92,8 +93,9 @@ impl ReceiptSearch {
             )
         });
 
-        // Search the table's current source: first from the hint on, and then before it. `start` is the later of the known
-        // times, and `written` is a range of write times in which `None` is an open end.
+        // Search the receipts that are stored under the table's current OID and name: first those written from `start` on, and then
+        // those before it. `start` is the later of the hint and `earliest`, ignoring either if it is `None`. `written` is a range of
+        // write times, in which `None` is an open end.
         let current = ReceiptSource::current(relay, table);
         let start = self.hint.take().max(earliest);
         for written in [(start, None), (earliest, start)] {
@@ -105,15 +107,17 @@ impl ReceiptSearch {
             return Ok(());
         }
 
-        // Search the parked events. One is removed only after its receipt is stored, so reading them before the final
-        // search of the receipts misses no event.
+        // Search the parked events. A parked event is removed only after its receipt is stored. An event that is delivered meanwhile
+        // is therefore found either here, or by the final search of the receipts below.
         let any_place = None;
-        // The closure makes every parked row be read with the column settings of the audited table.
+        // This returns the table and receipt key of each event in `pgoutbox.parked`. The closure supplies the table configuration
+        // that names the creation time column. It always gives the audited table's, because the events of other tables are ignored.
         for event in stored_identities(session, slots, any_place, |_| Some(&table.config)).await? {
             if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
                 continue;
             }
             let was_wanted = wanted.remove_matches(event.key);
+            // A waiting event is still parked, as opposed to skipped or a dead letter.
             if was_wanted
                 && event.is_waiting
                 && let Some(created) = event.created.or(earliest)

@@ -66,7 +66,7 @@ impl TableAudit {
     ) -> Result<Self, Failure> {
         let table = &expected.table;
         let mut files = TableFile::all(session, table, table.oid).await?;
-        // The expectation does not cover a partition that was attached just now.
+        // `member_oids` are the table and its partitions as `expected` knows them. A partition that was attached since is left out.
         files.retain(|it| table.member_oids.contains(&it.oid));
 
         // Every shard has processed all transactions before this one.
@@ -84,13 +84,17 @@ impl TableAudit {
                 .filter(|cursor| cursor.version.is_some() && cursor.version == file.version())
         };
 
-        // This selects the rows created before the cutoff. Here and below, a transaction ID of 0 excludes no row.
+        // This selects the rows created before the cutoff, whose receipts are about to expire.
         let expiring = cutoff.map(|time| {
-            Condition::from_sql(ReceiptHorizon { xid: 0, time }.later_rows_sql(table)).negated()
+            // With a transaction ID of 0, the receipt horizon separates the rows by their creation time alone.
+            let created_since_cutoff = ReceiptHorizon { xid: 0, time }.later_rows_sql(table);
+            Condition::from_sql(created_since_cutoff).negated()
         });
+        // This returns the SQL condition for a file's rows to compare, or `None` if the file need not be read.
         let rows_to_compare = |file: &TableFile| {
+            // Without a cursor, all transactions from ID 0 on count as new.
             let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
-            // A row is past this progress horizon if its `xmin` is `first_new_xid` or later.
+            // This `Progress` only serves to build the SQL for the rows whose `xmin` is `first_new_xid` or later.
             let compared = Progress { horizon: first_new_xid, ..Progress::default() };
             let is_new = Condition::from_sql(compared.past_horizon_sql());
             match &expiring {
@@ -108,7 +112,7 @@ impl TableAudit {
         };
         let cursor = AuditCursor {
             files: files.iter().map(next_cursor).collect(),
-            // The time never moves back, and stays the same if the current one is unknown.
+            // `until` never moves back. If `processed_until` is unknown (`None`), `max` keeps the previous value.
             until: scope.processed_until().max(previous.until),
             cutoff: cutoff.or(previous.cutoff),
             next_scan: previous.next_scan,
@@ -125,7 +129,8 @@ impl TableAudit {
     /// That time never passes an unprocessed or parked row.
     pub(super) fn finish(self) -> (AuditCursor, Option<Timestamp>) {
         let Self { comparison, mut cursor, cutoff } = self;
-        // A file with unprocessed rows must be read again.
+        // `oldest_unprocessed` maps the OID of each file with unprocessed rows to the creation time of the oldest. Such a file must be
+        // read again even if it does not change, because those rows will need receipts later.
         for oid in comparison.oldest_unprocessed.keys() {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }

@@ -33,13 +33,15 @@ pub(super) async fn until_delivered(
             break;
         }
         let stored = StoredState::read(session, slot).await?;
-        // Give up if there is no state, or if an earlier release has run without updating it.
+        // Give up if there is no stored state. The same applies if the state is outdated, because an older version of pgoutbox, which
+        // does not maintain it, has run the relay since it was written.
         let Some(state) = stored.as_ref().and_then(StoredState::current_state) else { break };
         if !rows.has_pending(session, state, table).await? {
             return Ok(());
         }
 
-        // The wait is extended while the relay advances, unless the table is pinned and does not advance with it.
+        // The deadline is extended whenever the relay's stored position advances. That does not apply to a pinned table, which keeps
+        // its own progress, so that the relay's position says nothing about it.
         let position = state.checkpoint.position;
         let has_advanced = last_position.is_none_or(|last| position > last);
         last_position = Some(position);

@@ -4,10 +4,11 @@
 //! `progress.started` is the last key that the relay has *reserved* for sending. The keys in between, the *open range*,
 //! may be partly sent. They are recorded as incomplete: individually if possible, and otherwise as a whole table.
 //!
-//! The job's *layout* describes the table that the cursor refers to. It is absent or *lagging* if an earlier release
-//! has run the job, and the extent of the open range is then unknown.
+//! The job's *layout* describes the table that the cursor refers to. Older versions of pgoutbox do not maintain it, and may
+//! send keys beyond `started`. After such a version has run the job, the layout is absent or marked as *lagging*, and the end of
+//! the open range is unknown.
 //!
-//! In rows, keys and the cursor, the field `key` is that hash, and `place` is a row's position among those of its key.
+//! In rows, keys and the cursor, the field `key` is the hash of the ordering key, and `place` is a row's position among those of its key.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +58,8 @@ pub async fn force_cancel(
         let key_entries =
             incomplete_key_entries(session, &mut router, &tables, &job_before_lock, slot).await;
 
-        // This locks the relay's stored state. It is committed "without saving", because only the job and the entries change.
+        // This transaction locks the relay's stored state, so that the relay cannot reserve more keys. `commit_without_saving` commits
+        // the changes to the job and the incomplete keys, without rewriting the state itself.
         let transaction = StateTransaction::begin(session, slot).await?;
         let Some(mut job) = read_canceled_job().await? else {
             return transaction.commit_without_saving().await;
@@ -86,7 +88,7 @@ pub async fn force_cancel(
 
 /// Returns the tables that may have partly sent keys.
 fn incomplete_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
-    // A job with `--only` does not promise that a key ends on its newest event.
+    // A job with `--only` resends just the selected events, without the later ones of their keys, so no key counts as incomplete.
     if job.only {
         return Vec::new();
     }
@@ -97,7 +99,8 @@ fn incomplete_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout
         };
     }
 
-    // Tables are resent in the order of their names. An earlier release may have begun any from the cursor's table on.
+    // An older version has run the job. Tables are resent in the order of their names, so that version may have begun the cursor's
+    // table and any later one.
     let cursor = job.progress.cursor.as_ref();
     tables
         .iter()
@@ -120,7 +123,7 @@ async fn incomplete_key_entries(
         return None;
     }
     let stored_table = layout.table.as_ref()?;
-    let (_, last_reserved_key) = job.progress.started.as_ref()?;
+    let (_table_name, last_reserved_key) = job.progress.started.as_ref()?;
     let cursor = job.progress.cursor.as_ref()?;
     let table = tables.iter().find(|it| it.layout() == *stored_table)?;
 
@@ -131,12 +134,13 @@ async fn incomplete_key_entries(
         return None;
     }
 
-    // For each key, find the ID of its first missing event and the position of its last one. The rows are sorted.
+    // Each key's entry is a copy of this entry for the whole table, with the key and its missing events filled in.
     let base =
         job.incomplete_table_entry(stored_table, &layout.database, slot, IncompleteCause::Canceled);
+    // For each key, find the ID of its first missing event and the place of its last one. The rows are sorted by key and place.
     let mut missing = BTreeMap::new();
     for row in rows {
-        // The cursor's own key may also lack events before the cursor.
+        // The key at the cursor may also have undelivered events before the cursor, which `layout.missing` lists for each destination.
         let earlier = if row.key == cursor.key {
             layout.missing.iter().min_by_key(|events| events.place)
         } else {
@@ -148,6 +152,7 @@ async fn incomplete_key_entries(
         events.place = row.place;
     }
 
+    // An event without an ordering key has no order to restore, so it gets no entry.
     let ordered = keys.iter().filter(|it| it.ordering_key.is_some());
     ordered
         .map(|key| {

@@ -189,7 +189,7 @@ impl ResendMachine {
         }
     }
 
-    /// Takes the core's reply to a `Watch` step.
+    /// Takes the core's reply to a `Watch` step, which has told the core which keys to watch.
     pub fn on_watched(&mut self, watched: WatchedKeys) {
         if self.must_reset_watch {
             self.must_reset_watch = false;
@@ -198,14 +198,14 @@ impl ResendMachine {
         }
     }
 
-    /// Takes the listed rows. Unless `has_all_rows` is set, the listing was cut off at its size limit.
+    /// Takes the IDs of the rows of the batch's keys. Unless `has_all_rows` is set, that list was cut off at its size limit.
     pub fn on_rows(&mut self, rows: Vec<ResendRow>, has_all_rows: bool) {
         if let Some(run) = &mut self.run {
             run.on_rows(rows, has_all_rows, &self.incomplete_list);
         }
     }
 
-    /// Takes the rows that were read, with `None` for a deleted one, and returns the page for the core.
+    /// Takes the rows that a `Read` step has fetched, with `None` for a deleted one, and returns the page for the core.
     pub fn on_read(&mut self, rows: Vec<Option<ReadRow>>, now: Instant) -> ResendPage {
         match &mut self.run {
             Some(run) => run.on_read(rows, &mut self.last_ticket, now),
@@ -213,7 +213,7 @@ impl ResendMachine {
         }
     }
 
-    /// Handles a successful save. `state` is what it found in the database, where an operator may have canceled the job.
+    /// Handles a successful save. `state` says whether the save found the stored job running, canceled by an operator, or ended.
     pub fn on_saved(&mut self, state: JobState, now: Instant) {
         self.incomplete_list.on_saved();
         self.store_errors = 0;

@@ -39,8 +39,8 @@ pub(super) const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 /// After this many failures, a canceled job ends although its destination or table stays unavailable.
 pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
-/// Limits the size of the stored job, which lists rejected rows until the cursor passes them. At this many, no further key
-/// begins.
+/// Limits the size of the stored job, which lists each rejected row until the cursor has passed it. While the job lists this many
+/// rows, the batch begins no further key.
 const MAX_STORED_REJECTIONS: usize = 2000;
 
 /// The replays of a batch's keys. Each key has two hashes: its *number* (`i64`), which SQL computes and by which the
@@ -76,7 +76,8 @@ struct SentRow {
     index: usize,
     bytes: usize,
     sent_at: Instant,
-    /// Whether the event is parked, skipped or dead, or its route discards it. Its rejection then leaves nothing missing.
+    /// Whether a rejection of this row is acceptable, and does not make its key incomplete. That is so if the event is stored as
+    /// parked, skipped or a dead letter, or if its route discards rejected events.
     is_optional: bool,
 }
 
@@ -121,6 +122,8 @@ impl KeyBatch {
             last.remove();
         }
 
+        // Move the cursor past the leading keys that are finished. If a key has further rows that only the next batch will list,
+        // `checkpoint` instead puts the cursor within that key.
         while let Some(first) = self.replays.first_entry()
             && first.get().is_finished()
         {
@@ -130,6 +133,7 @@ impl KeyBatch {
                 ReplayEnd::KeyEnds => range.pass_key(&replay, list),
             }
         }
+        // Then move the cursor past the settled rows of the first unfinished key.
         if let Some(replay) = self.replays.values().next()
             && let Some(place) = replay.checkpoint()
         {
@@ -147,7 +151,8 @@ impl KeyBatch {
         if self.is_aborted {
             return None;
         }
-        // No further key begins during an outage, because the job would then be obliged to finish it.
+        // If more than a few keys fail in a way that suggests an outage, the destination is assumed to be down. No further key begins
+        // then, because the job would be obliged to finish it.
         let keys_seeing_outage = self.retries().filter(|retry| retry.attempts.is_outage).count();
         let is_outage = keys_seeing_outage > MAX_ISOLATED_FAILING_KEYS;
         let has_room_for_rejections = range.rejection_count() < MAX_STORED_REJECTIONS;
@@ -156,7 +161,8 @@ impl KeyBatch {
         let mut needs_catch_up = false;
         let unfinished = self.unfinished.iter().filter_map(|key| self.replays.get(key));
         for (index, replay) in unfinished.enumerate() {
-            // The first key needs no room for rejections, because the cursor could otherwise never move.
+            // The first key may begin even if the list of rejected rows is full. That list shrinks only when the cursor moves, and the
+            // cursor waits for this key.
             let may_begin =
                 !is_outage && budget.allows_paced_rows() && (has_room_for_rejections || index == 0);
             if !may_begin && !range.has_begun(replay.number()) {
@@ -213,7 +219,8 @@ impl KeyBatch {
         for (&key, read) in requested_keys.iter().zip(rows) {
             let Some(replay) = self.replays.get_mut(&key) else { continue };
             range.begin_key(key);
-            // The core may have paused the key after a failure. With none of its rows pending, it can resume.
+            // After a failure, the core *pauses* a key: it withholds the key's later resent events. Once every row that was read is
+            // settled, the page tells the core to resume the key.
             if replay.is_idle() {
                 page.resumed.extend(replay.key().ordering_key);
             }
@@ -243,7 +250,8 @@ impl KeyBatch {
                         ticket: *last_ticket,
                         transaction: substitute_transaction(&read, range.job()),
                         event: read.event,
-                        // The core routes an omitted event without sending it, which shows the destination that lacks it.
+                        // A row is omitted if it was rejected before, or if the job has given up on its key. The core does not send it,
+                        // but still routes it, so that the job learns which destination lacks it.
                         is_omitted: rejection.is_some() || replay.stop_cause().is_some(),
                     });
                     RowState::InFlight
@@ -254,7 +262,7 @@ impl KeyBatch {
         }
         pacing.on_read(read_count, requested_keys.len(), paced_count, now);
 
-        // The core answers each key in `ended` with the live events that it has noted.
+        // `page.ended` lists the keys whose known rows are all sent. The core answers each with the live events that it has noted.
         for replay in self.replays.values_mut().filter(|replay| replay.needs_catch_up()) {
             replay.on_catch_up_requested();
             page.ended.extend(replay.key().ordering_key);
@@ -282,8 +290,9 @@ impl KeyBatch {
             ResendResult::Acknowledged { concurrency } => {
                 pacing.on_acknowledged(now - sent.sent_at, *concurrency);
             }
-            // The core pauses a key after a rejection if the receiver may deduplicate. The rejection is stored so that a restart
-            // omits the row, which the receiver could otherwise accept while it discards the key's later events as duplicates.
+            // `pauses_key` is set if the receiver may deduplicate. The rejection is then stored, so that the row is not sent again after
+            // a restart. Such a receiver could accept the row at the second attempt, discard the key's later events as duplicates, and
+            // so be left with this old event as the key's last one.
             ResendResult::Rejected(..) if outcome.pauses_key => {
                 if replay.key().ordering_key.is_some()
                     && let Some(row) = replay.rows().get(sent.index)
@@ -336,6 +345,7 @@ impl KeyBatch {
     fn settle(&mut self, key: i64, range: &mut JobRange, now: Instant) {
         let Some(replay) = self.replays.get_mut(&key) else { return };
         if let Some(attempt) = range.settle_rows(replay) {
+            // The wait reason tells the operator why the job makes no progress. Only the first failure of such a wait is logged.
             if !range.has_wait_reason() {
                 warn!(failure = %attempt.failure, "cannot resend events; retrying");
             }
@@ -349,6 +359,7 @@ impl KeyBatch {
         }
         if replay.is_finished() {
             let was_unfinished = self.unfinished.remove(&key);
+            // If the next batch lists more rows of this key, the core must keep noting its live events.
             if was_unfinished && !replay.has_later_rows() {
                 self.keys_to_unwatch.extend(replay.key().ordering_key);
             }
@@ -356,7 +367,7 @@ impl KeyBatch {
     }
 }
 
-/// Schedules a retry after a key's failed attempt, or stops the key. The share of failing keys helps to recognize an outage,
+/// Schedules a retry after a key's failed attempt, or gives up on the key. The share of failing keys helps to recognize an outage,
 /// during which failures do not count toward the limit on attempts.
 fn retry_or_stop(
     replay: &mut KeyReplay,
@@ -384,7 +395,8 @@ fn retry_or_stop(
     }
 }
 
-/// Stands in for a row's original transaction, whose commit time and position are only in the WAL.
+/// Stands in for a row's original transaction, whose commit time and position are only in the WAL. It uses the row's creation time
+/// or else the time of the resend request, and the WAL position at that request.
 fn substitute_transaction(row: &ReadRow, job: &ResendJob) -> Transaction {
     let commit_time_micros = row.event.created_at_micros().unwrap_or(job.asked_at.as_micros());
     Transaction { xid: row.xid, commit_lsn: job.lsn, commit_time_micros }

@@ -33,8 +33,8 @@ impl KeyBatch {
             keys.retain(|key| rows.last().is_some_and(|row| key.key <= row.key));
         }
 
-        // A job *repairs* a table if it resends all of it after the table was recorded as incomplete. Any of its keys may
-        // then be partly sent already.
+        // If the whole table is recorded as incomplete, an earlier attempt may have partly sent any of its keys. A job *repairs* such
+        // a table by resending all of its rows.
         let repairs_table =
             incomplete_list.entries().iter().any(|entry| range.repairs_table(entry));
         let mut batch = Self { key_count: keys.len(), ..Self::default() };
@@ -57,7 +57,8 @@ impl KeyBatch {
                 !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));
             if let Some(ordering_key) = key.ordering_key {
                 batch.numbers_by_ordering_key.insert(ordering_key, number);
-                // The core need not record the key's new events, because this replay will not repeat them.
+                // The core *watches* the batch's keys: it records their new events, so that each replay can repeat them after the old
+                // ones. This replay will repeat none, so its key need not be watched.
                 if is_left_out || scope.is_selection_only {
                     batch.keys_to_unwatch.push(ordering_key);
                 }
@@ -85,8 +86,9 @@ impl KeyBatch {
 
 /// Returns how many rows to use of a listing that was cut off after `last`.
 ///
-/// The next batch must find the last key again in order to finish it. This batch therefore omits that whole key or, if the listing
-/// has no other, the rows at the last place.
+/// The last key may have further rows, so it is left entirely to the next batch. If it is the only key, just the rows at its last
+/// place are left over. The next batch must finish that key, and finds it only if it still has rows after the cursor. If all rows
+/// share one place, all are used.
 fn usable_row_count(rows: &[ResendRow], last: &ResendRow) -> usize {
     let before_last_key = rows.partition_point(|row| row.key < last.key);
     if before_last_key > 0 {
