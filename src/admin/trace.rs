@@ -93,8 +93,8 @@ where
     }
 
     let mut audit = None;
-    // `None` checks the privileges of the current database role.
-    if ReceiptAccess::read(&session, None).await?.may_read() {
+    let current_role = None;
+    if ReceiptAccess::read(&session, current_role).await?.may_read() {
         let findings = AuditStore { session: &session, relay };
         audit = Some(AuditResults {
             unaccounted: findings.list_unaccounted().await?,
@@ -102,6 +102,7 @@ where
         });
     }
 
+    // A `ParkedFilter` selects events by table and ID. This module uses it for every search, not only for parked events.
     let table_filter = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
     let scheduled = find_scheduled(&session, &config.source, target, &table_filter).await;
     let rows = rows::find(&session, &shards, &views, target, &table_filter).await?;
@@ -217,6 +218,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
 
         let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
+        // `may_be_in` compares the tables, allowing for a rename or a restore since the audit.
         let audit_finding = audit_findings.find(|finding| {
             finding.key.matches(row.receipt_query().key)
                 && finding.may_be_in(&row.table, &row.state)
@@ -228,6 +230,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         match audit_finding {
             Some(finding) => event.unaccounted(Some(finding)),
+            // A row filter excludes the row from this relay.
             None if !row.is_event => event.excluded(),
             None if !row.is_processed => {
                 let gap_reason = row.state.pin_of(row.table.oid).map(|pin| &*pin.reason);
@@ -264,7 +267,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         // Search the relay's memory and the parked events. `events` holds one event per table name.
         let in_memory =
             if rows.is_empty() { (self.locate_in_memory)(filter.clone()).await } else { None };
-        let mut events = self.find_parked(&filter, None).await?;
+        let from_any_row = None;
+        let mut events = self.find_parked(&filter, from_any_row).await?;
         events.retain(|table, _| rows.iter().all(|row| row.table.name.to_string() != *table));
 
         // The receipts of the tables that have a row were already searched.
@@ -298,7 +302,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         // Use each table's latest receipt. It replaces a skipped event or dead letter only if it shows a later delivery,
         // and never replaces an event that is still parked.
         for (table, (ids, sources)) in searches {
-            // Without a row, there is no creation time to narrow the search.
+            // Without a row, there is neither a creation time nor a transaction ID (`not_before`) to narrow the search.
             let keys = ids.iter().map(|id| ReceiptKey::new(id.as_bytes(), None));
             let wanted: Vec<_> =
                 keys.map(|key| WantedReceipt { key, created: None, not_before: None }).collect();
@@ -329,6 +333,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
 
         // The database has no trace of the event, so its table is unknown.
         let event = TracedEvent::new(id, None);
+        // `registry.receipts` is the period in which a shard has stored every receipt. Its receipts are complete from the start of that
+        // period (`horizon`), or from the expiry cutoff if that is later. The latest of these times holds for all shards.
         let receipts_complete_since = self
             .views
             .iter()
@@ -394,7 +400,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     ) -> Result<bool, Failure> {
         let slots = [slot.to_owned()];
         let config = &row.table.config;
-        // The closure supplies the table's configuration. An identity is the receipt key and `xmin` of an event's row.
+        // Read the receipt key and the `xmin` of the row that the parked event came from, and compare them with those of `row`.
+        // The closure supplies the table's configuration, which names the creation time column for that key.
         let stored =
             parked::stored_identities(&self.session, &slots, Some(&[place]), |_| Some(config))
                 .await?;

@@ -53,7 +53,7 @@ pub struct TrialPlan {
 /// What a trial does to the database.
 #[derive(Debug)]
 pub enum TrialEffect {
-    /// The trial previews the tables or reads a copy of a slot. The failure says why it is read-only.
+    /// The trial previews the tables or reads a copy of a slot. The `Failure` does not stop it, but explains this fallback to the user.
     ReadOnly(Failure),
     /// The trial reads a temporary slot through an existing publication, which needs no change.
     TemporarySlot,
@@ -108,6 +108,7 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Plans a trial without `--slot` and `--poll`.
     async fn plan_temporary_relay(&self) -> Result<TrialPlan, Failure> {
+        // An obstacle is a reason why the role cannot use logical replication.
         if let Some(obstacle) = replication::obstacle(self.context.config).await? {
             return Ok(self.preview(self.default_preview_start(), obstacle));
         }
@@ -132,6 +133,7 @@ impl Planner<'_> {
 
         let (plan, stored) = match NamedRelay::find(session, name).await? {
             NamedRelay::Absent => (self.plan_new_relay(name).await?, None),
+            // The stored state cannot be read, so it is unknown whose position the trial would advance.
             NamedRelay::Unreadable(failure) if self.deployment.delivers() => return Err(failure),
             NamedRelay::Unreadable(failure) => {
                 return Ok(self.preview(self.default_preview_start(), failure));
@@ -213,6 +215,8 @@ impl Planner<'_> {
                 "to store a position, choose another name with `--slot`; to advance this relay, \
                  run it with a configuration file",
             );
+            // Rule 1 applies. Read a copy of the relay's slot if possible. A polling relay usually has no slot, and `may_own_slot` then
+            // rules out another client's slot of the same name.
             let publication = stored.publication(self.context.session).await?;
             if let Some(publication) = publication
                 && stored.may_own_slot()
@@ -220,7 +224,7 @@ impl Planner<'_> {
             {
                 return Ok(read_only(config, reason));
             }
-            // The stored slot name differs if `name` is a set of shards, which has no single position to start from.
+            // If `name` is a set of shards, `stored` is the state of one shard, with its own slot name. A set has no single position.
             let start = if stored.row.slot == name {
                 PreviewStart::PositionOfRelay(name.to_owned())
             } else {
@@ -233,8 +237,8 @@ impl Planner<'_> {
             DeploymentKind::Trial => TrialEffect::OwnRelay(name.to_owned()),
             DeploymentKind::Configured | DeploymentKind::Unknown => TrialEffect::ExistingRelay,
         });
-        // Warn unless this only resumes an earlier run with the same sinks, or a trial that printed. A relay with a
-        // configuration file has its own routes, so the trial would use other topics even on the same brokers.
+        // Warn that the trial takes over the position, unless the owner only printed, or was an earlier run with the same sinks. An owner
+        // with a configuration file never counts as such a run, because its routes can choose other topics on the same brokers.
         let resumes_earlier_run =
             owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.deployment);
         if !resumes_earlier_run && !owner.is_printing_trial() {
@@ -250,9 +254,8 @@ impl Planner<'_> {
         Ok(plan)
     }
 
-    /// Changes a `plan` that would add to a publication that others may read: a new trial that only
-    /// prints becomes a preview, and any other gets a warning.
-    /// `stored` is the relay's stored state, or `None` for a new relay.
+    /// Adjusts `plan` if it would add a table to a publication that other clients may read. A new trial that only prints becomes a
+    /// preview, and any other trial gets a warning. `stored` is the relay's stored state, or `None` for a new relay.
     async fn protect_publication(
         &self,
         mut plan: TrialPlan,

@@ -40,11 +40,13 @@ pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
     );
 
     if let Some(config) = config {
-        // The tables and their columns are unknown without a database, hence the empty lists.
-        findings.extend(warnings(config, &[]));
+        // The tables and their columns are unknown without a database.
+        let known_columns = &[];
+        findings.extend(warnings(config, known_columns));
         // A substitute in a route would cause false warnings.
         if parsed_without_errors && unresolved.iter().all(|it| !it.path.starts_with("routes")) {
-            findings.extend(super::check::check_routes(config, &[]));
+            let known_shapes = &[];
+            findings.extend(super::check::check_routes(config, known_shapes));
         }
     }
 
@@ -110,7 +112,7 @@ mod tests {
     #[track_caller]
     fn assert_annotated_findings(level: Level, text: &str) {
         let file = Path::new("f");
-        let mut found = validate(file, &Inspection::from_text(text, file, &|_| None));
+        let mut found = validate(file, &Inspection::from_text(text, file, /* env */ &|_| None));
         found.retain(|it| it.severity == level);
         let expected = Vec::from_iter(
             (1..)
@@ -183,6 +185,7 @@ routes:
 
     #[test]
     fn showing_payloads_on_a_non_loopback_address_without_a_token_gets_a_warning() {
+        // `:1` is port 1 on all interfaces, and `[::1]:1` is the same port on the loopback interface.
         for (http, expected_warnings) in
             [("listen: ':1'", 1), ("listen: ':1', token: a", 0), ("listen: '[::1]:1'", 0)]
         {

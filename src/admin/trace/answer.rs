@@ -27,7 +27,7 @@ pub enum EventState {
     DeadLettered,
     Dropped,
     Skipped,
-    /// An operator has accepted that the unaccounted row is not sent.
+    /// The audit found no receipt for the row, and an operator has accepted that it will not be sent.
     Accepted,
     /// A row filter excludes the row, so it is not an event of this relay.
     Excluded,
@@ -57,7 +57,7 @@ pub struct TracedEvent {
     pub offset: Option<u64>,
     /// The route, setting or operator that decided not to deliver the event normally.
     pub by: Option<String>,
-    /// The error that the event met, or the reason that was given for that decision.
+    /// The error that prevented delivery, or the reason that `by` gave for its decision.
     pub reason: Option<String>,
     /// The ID of the parked event that this one waits behind.
     pub behind: Option<String>,
@@ -120,6 +120,7 @@ impl TracedEvent {
             ..Self::new(&parked.id, Some(&table))
         };
 
+        // `fate` is the event's state in `pgoutbox.parked`. A halted event is reported as parked.
         match (parked.fate, &event.behind) {
             (ParkedState::Skipped, _) => event.with_state(EventState::Skipped, "skipped"),
             (ParkedState::Dead, _) => {
@@ -136,6 +137,7 @@ impl TracedEvent {
     /// Describes the event by the outcome in its receipt.
     pub(super) fn with_receipt(self, Receipt { disposition, at, record, .. }: Receipt) -> Self {
         let Disposition { outcome, sink, destination, by, reason, .. } = disposition;
+        // `record` is the partition and offset, which only Kafka reports.
         let to_destination = match (&destination, record) {
             (Some(topic), Some(record)) => {
                 format!(
@@ -180,6 +182,7 @@ impl TracedEvent {
             next_step: Some(format!("`{WAIT}`; if that times out, `{STATUS}` shows the cause")),
             ..self
         };
+        // `waiting` counts the matching events that are held after a rejection, and `events` counts those in flight.
         match (in_memory, gap) {
             (Some(found), _) if found.waiting > 0 => event.with_state(
                 EventState::InFlight,

@@ -151,6 +151,7 @@ async fn decode_avro(
 ) -> Option<Box<RawValue>> {
     for route in &config.routes {
         let TargetConfig::Topic { topic: template, .. } = &route.target else { continue };
+        // Only a route whose topic has no placeholders can be ruled out.
         if template.literal().is_some_and(|fixed_topic| fixed_topic != topic) {
             continue;
         }
@@ -173,9 +174,10 @@ async fn decode_avro_with_route(
     record: &WholeRecord,
 ) -> Result<Option<String>, Failure> {
     let bytes = if avro.part == RecordPart::Key { &record.key } else { &record.value };
+    // Apicurio's serializers can put the schema ID in a header, whose name depends on the part and on the kind of ID.
     let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
     let header_value = record.header(&schema_id_header).flatten();
-    // The framing says where the schema ID is, if there is one: in front of the Avro data, or in that header.
+    // `split` separates the schema ID, if any, from the Avro data. The route's framing says whether the ID is a prefix or a header.
     let Some((schema_id, data)) =
         bytes.as_ref().and_then(|bytes| avro.framing.split(bytes, header_value))
     else {

@@ -50,8 +50,8 @@ impl OutboxRow {
     /// Returns the criteria by which this row's receipt is found.
     pub(super) fn receipt_query(&self) -> WantedReceipt {
         let key = ReceiptKey::new(self.id.as_bytes(), self.created_at);
-        // A receipt from before the row's transaction belongs to an earlier row with the same ID. That does not hold for
-        // a processed row, because an update after its receipt may have changed its `xmin`.
+        // `not_before` rules out the receipts from before the row's transaction, which belong to an earlier row with the same ID.
+        // A processed row gets no such bound, because an update after its delivery may have given it a newer `xmin`.
         let not_before = if self.is_processed { None } else { self.xmin };
         WantedReceipt { key, created: self.created_at, not_before }
     }
@@ -66,6 +66,7 @@ pub(super) async fn normalize_id(
 ) -> Result<BTreeMap<&'static str, String>, Failure> {
     let mut found = BTreeMap::new();
     for name in types {
+        // `INHERITED` keeps the SQL session's own timeouts.
         let rows = query_ignoring_invalid_id(
             session,
             "converting the ID",
@@ -130,8 +131,8 @@ pub(super) async fn find(
         }
     }
 
-    // Every shard's query can find a row, but the row is an event of only one shard. A single relay keeps its
-    // excluded rows, so that they can be reported as such.
+    // Every shard's query can find the same row, so keep only the result of the shard that owns it. For an unsharded relay, also keep
+    // the rows that its row filter excludes, so that they can be reported as excluded.
     rows.retain(|row| row.is_event || shards.len() == 1);
     Ok(rows)
 }
@@ -144,9 +145,14 @@ async fn read_newest_rows(
     condition: &str,
 ) -> Result<Vec<OutboxRow>, Failure> {
     let created = table.creation_time().map(|it| it.sql);
-    // The columns are: 0 the ID as text, 1 the creation time, 2 to 5 the flags of `OutboxRow`, and 6 `xmin`.
-    // `OFFSET 0` makes the server filter before it sorts. The sort key is the insertion order, or else the creation
-    // time, or else the ID.
+    let is_after_horizon_sql = state
+        .receipt_horizon(table.oid, table)
+        .map_or("false".to_owned(), |horizon| horizon.later_rows_sql(table));
+    // Sort by the insertion order, or else by the creation time, or else by the ID, which is `ORDER BY 1`.
+    let sort_key = table.order_sql().or(created.clone()).unwrap_or("1".to_owned());
+    // The result's columns are: 0 the ID, which `concat` converts to text, 1 the creation time, 2 `is_event`, 3 `is_processed`,
+    // 4 `is_after_receipt_horizon`, 5 `needs_receipt`, and 6 `xmin`. The subquery passes on the system columns that these conditions
+    // can refer to, and its `OFFSET 0` makes the server filter before it sorts.
     let sql = format!(
         "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
@@ -154,12 +160,13 @@ async fn read_newest_rows(
         created.as_deref().unwrap_or("NULL"),
         state.row_filter_sql(table),
         state.processed_sql(table),
-        state.receipt_horizon(table.oid, table).map_or("false".to_owned(), |it| it.later_rows_sql(table)),
+        is_after_horizon_sql,
         state.needs_receipt_sql(table.oid, table),
         table.name.sql(),
-        table.order_sql().or(created.clone()).unwrap_or("1".to_owned())
+        sort_key
     );
-    let limits = Limits::SCAN.with_lock(Duration::from_secs(5));
+    let lock_timeout = Duration::from_secs(5);
+    let limits = Limits::SCAN.with_lock(lock_timeout);
     let found = query_ignoring_invalid_id(
         session,
         &format!("looking for events in `{}`", table.name),
