@@ -20,7 +20,8 @@ enum ValuePart<'a> {
 
 /// Translates the references in `value`, and copies its other text.
 pub(super) fn translate_value(value: &str, variable: &str) -> ImportedValue {
-    // A `${` that is left is a malformed reference, which is better replaced than copied.
+    // Literal text can contain an escaped or unclosed `${`. pgoutbox would take that for the start of a reference, so the value
+    // falls back to `variable`.
     translate_with(value, variable, |text| (!text.contains("${")).then(|| text.to_owned()))
 }
 
@@ -57,7 +58,8 @@ pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
                 Some((name, _)) => {
                     return ImportedValue { text: format!("${{{name}}}"), notes: Vec::new() };
                 }
-                // The note may quote `provider:path:key`. With one colon, the text could be a name and its secret default.
+                // This note quotes the reference, which is safe only for Kafka's `provider:path:key`, with its two colons. A reference
+                // with one colon could be `name:default`, and a nested one could have a default too. Such a default is the secret itself.
                 None if reference.matches(':').count() == 2 && !reference.contains('$') => {
                     unresolvable_reference_note(reference, variable)
                 }
@@ -161,6 +163,7 @@ fn split_value(value: &str) -> Vec<ValuePart<'_>> {
             if opens_brace {
                 has_unclosed_brace = true;
             }
+            // This dollar sign is literal text, so the search continues after it.
             literal_bytes = before.len() + 1;
         }
     }
@@ -200,15 +203,18 @@ fn parse_reference(reference: &str) -> Option<(String, Option<&str>)> {
     if is_variable_name(first_word) {
         let default = match after_colon.unwrap_or(modifier) {
             "" => None,
-            // An error message is not a default, and a nested reference is dropped.
+            // `NAME:?message` has no default. A default that contains another reference is dropped.
             text if text.starts_with('?') || text.contains('$') => None,
+            // This is a shell's `NAME:-default` or `NAME:=default`, in which the colon is optional.
             text if text.starts_with(['-', '=']) => text.get(1..),
+            // This is Debezium Server's `NAME:default`.
             text if after_colon.is_some() => Some(text),
             _ => return None,
         };
         return Some((format!("env:{first_word}"), default.filter(|text| !text.contains('}'))));
     }
 
+    // A first word that is not an uppercase variable name is the name of a config provider.
     let provider = first_word;
     let arguments = after_colon.filter(|text| !text.contains(['$', '}']))?;
     if provider.ends_with("env") || provider.starts_with("env") {
@@ -279,6 +285,7 @@ mod tests {
             ("${env:a:-b}", "${env:a:-b}"),
             ("${dir:/run/:user}", "${file:/run/user}"),
             ("$ConnectionString", "$ConnectionString"),
+            // The remaining values cannot be translated, and so become the fallback variable `V`.
             ("a-${vault:b:c}", "${env:V}"),
             ("{{ .Values.host }}", "${env:V}"),
             ("a${b", "${env:V}"),

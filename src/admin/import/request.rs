@@ -2,6 +2,9 @@
 //!
 //! `--set` takes precedence over the connector's own options. These take precedence over the converter flags, and those
 //! over the settings of the Kafka Connect worker. Each guess is recorded in the summary that the command prints.
+//!
+//! The *converter flags* are `--key-converter`, `--value-converter` and `--header-converter`. Like the worker, they apply only to a
+//! self-managed Kafka Connect, and not to Debezium Server or Confluent Cloud.
 
 use std::path::Path;
 
@@ -71,9 +74,11 @@ impl ImportRequest<'_> {
             apply_environment(&mut options, contents.server_environments, &mut summary)?;
         }
         for (name, value) in self.overrides {
-            // The name may have the prefix that Debezium Server puts before its options.
+            // The name may have the prefix that Debezium Server puts before its options. An *implied* setting is one that is
+            // not in the file.
             let setting = Setting::implied(without_server_prefix(name), value);
-            // The option starts as unread, so that it is reported if the import does not use it.
+            // The import reports the options that it never reads. An implied setting starts as read, so the flag is cleared
+            // to have an unused `--set` reported too.
             options.set(Setting { is_read: false.into(), ..setting });
         }
 
@@ -111,6 +116,7 @@ impl ImportRequest<'_> {
         for setting in &mut options.settings {
             validate_and_resolve(setting, &mut summary)?;
         }
+        // Replace short class names, such as `EventRouter`, with the full ones.
         class::expand_aliases(&mut options);
         Ok(DebeziumConnector::new(options, summary))
     }
@@ -137,7 +143,8 @@ impl ImportRequest<'_> {
             }
 
             let prefix = format!("{name}.");
-            // Options from `--set` have no location, and are kept.
+            // Kafka Connect ignores a connector's options for a converter, such as `key.converter.schemas.enable`, unless the
+            // connector also names that converter. They are removed here, except those from `--set`, which have no location in the file.
             let is_ignored = |setting: &mut Setting| {
                 setting.name.starts_with(&prefix) && setting.location != NO_LOCATION
             };
@@ -199,7 +206,7 @@ fn validate_and_resolve(setting: &mut Setting, summary: &mut Summary) -> Result<
     let is_regex =
         name.starts_with("column.") || name.ends_with(".regex") || name.ends_with(".pattern");
     if is_regex && setting.value.len() > MAX_REGEX_BYTES {
-        // The error omits the option's name, because that of a column mask can hold a secret salt.
+        // The error omits the option's name, because it can hold a secret, as in `column.mask.hash.SHA-256.with.salt.SECRET`.
         let message = format!("a regular expression is longer than {} KiB", MAX_REGEX_BYTES >> 10);
         return Err(ConfigError::invalid(setting.location, message));
     }

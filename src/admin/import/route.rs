@@ -46,6 +46,7 @@ pub(super) fn route(
     }
 
     let mut skipped_transforms = router.unsupported_transforms.clone();
+    // A RegexRouter transform renames topics. It counts as skipped if it could not be merged into the route's topic.
     if let Some(regex_router) = &router.regex_router
         && !topic.applies_regex_router
     {
@@ -61,6 +62,7 @@ pub(super) fn route(
     }
 
     if is_kafka {
+        // There is no name if pgoutbox's default gives the same topics.
         if let Some(name) = topic.name {
             route.fields.set("topic", name);
         }
@@ -110,6 +112,8 @@ impl ImportedRoute {
         if router.is_true("route.tombstone.on.empty.payload") {
             self.fields.set("empty_payload", "tombstone");
         }
+        // This is the envelope's `payload` field. A JSON or Avro converter decides itself how to embed the payload. Otherwise a filter
+        // does: `|json` embeds it as a JSON structure, and `|text` as a string.
         let payload_template = match encoding(connector, "value") {
             Encoding::CloudEvents => {
                 self.set_cloudevents(connector);
@@ -120,7 +124,8 @@ impl ImportedRoute {
             _ if router.is_true("table.expand.json.payload") => "${payload|json}",
             _ => "${payload|text}",
         };
-        let members = unique_placements(connector, router, FieldTarget::Envelope, "payload");
+        let reserved_alias = "payload";
+        let members = unique_placements(connector, router, FieldTarget::Envelope, reserved_alias);
         if !members.is_empty() {
             let mut envelope = Mapping::of("payload", payload_template);
             for member in members {
@@ -134,8 +139,8 @@ impl ImportedRoute {
     fn set_cloudevents(&mut self, connector: &DebeziumConnector) {
         let server = connector.first_of(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
-        // The environment variable `TOPIC_PREFIX` replaces a server name that cannot be translated.
         let mut event = Mapping::of("mode", "structured");
+        // The environment variable `TOPIC_PREFIX` replaces a server name with a `${…}` reference that pgoutbox cannot resolve.
         event.set(
             "source",
             format!(
@@ -153,8 +158,10 @@ impl ImportedRoute {
 
 fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
     let mut headers = Mapping::default();
-    let placements = unique_placements(connector, router, FieldTarget::Header, "id");
-    // By default, pgoutbox sends an `eventType` header directly after `id`. A null value removes it.
+    let reserved_alias = "id";
+    let placements = unique_placements(connector, router, FieldTarget::Header, reserved_alias);
+    // By default, pgoutbox sends an `eventType` header directly after `id`. If Debezium sends no such header, a null value removes it.
+    // If Debezium does, the headers have the same order only if `eventType` is the first placement.
     match placements.iter().position(|placement| placement.alias == "eventType") {
         None => headers.set("eventType", Node::Null),
         Some(0) => {}

@@ -1,9 +1,9 @@
 //! Builds `source.postgres` for `pgoutbox import`: the connection, the slot, the tables and the logical messages.
 //!
 //! The relay adopts Debezium's slot and publication if it can, so that it continues where the connector has stopped.
-//! Each value is translated together with the name of an environment variable, such as `SLOT`, which replaces the value if
-//! it is a secret or cannot be resolved.
 //!
+//! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result
+//! refers to the environment variable `variable` instead. `secret_reference` does the same, but never copies literal text.
 //! An `ImportedValue` is the resulting text, with `notes` that become YAML comments. `EventRouter` holds the settings of
 //! Debezium's outbox transformation.
 
@@ -98,6 +98,7 @@ pub(super) fn postgres(
     postgres.set_with_comments(slot.name.notes.clone(), "slot", slot.name.text.as_str());
     let publication =
         connector.get("publication.name").map(|it| translate_value(&it.value, "PUBLICATION"));
+    // Debezium's publication is adopted only together with its slot.
     if slot.obstacle.is_none() {
         let default = || ImportedValue { text: "dbz_publication".to_owned(), notes: vec![] };
         let publication = publication.unwrap_or_else(default);
@@ -127,7 +128,8 @@ fn must_order_by_aggregate_id(
     router: &EventRouter<'_>,
 ) -> Result<bool, ConfigError> {
     let column = router.get("route.by.field").map(|it| it.value.to_lowercase()).unwrap_or_default();
-    // The column's name is the only hint that it holds the event type instead.
+    // Some connectors route by the event type, which differs between the events of one aggregate. The import sees no rows, so it
+    // guesses this from the column's name: `type` and `event_name` count, but `aggregate_type` and `event_topic` do not.
     let is_event_type = ["type", "event"].iter().any(|word| column.contains(word))
         && !["aggregate", "entity", "topic"].iter().any(|word| column.contains(word));
     let has_one_exchange = connector.get("sink.rabbitmq.exchange").is_some();
@@ -154,6 +156,7 @@ fn set_messages(
             for item in list.items() {
                 let item_prefixes =
                     expand_regex(item).map_err(|why| expansion_error(list, item, &why))?.names;
+                // The expansion has a `*` wherever the pattern's matches cannot be listed, and a `$` could begin a reference.
                 if prefixes.len() > MAX_NAMES
                     || item_prefixes.iter().any(|it| it.contains(['*', '$']))
                 {

@@ -12,7 +12,8 @@ use crate::config::ConfigError;
 /// PostgreSQL's limit on the length of a name.
 const MAX_IDENTIFIER_BYTES: usize = 63;
 
-/// The limit on the wildcards in a name without a dot. Each of them results in one pattern.
+/// The limit on the wildcards in a name without a dot. Any of them could match the dot between the schema and the table, so such
+/// a name is converted to one `schema.table` pattern for each wildcard.
 const MAX_UNQUALIFIED_WILDCARDS: usize = 3;
 
 /// Returns the distinct tables that `list` matches. `suffix` is a regular expression that is appended to each item: it is
@@ -66,6 +67,7 @@ fn expand_item(
     let has_variable = translated.text != name;
     if has_variable {
         let text = translated.text + &suffix.replace(r"\.", ".");
+        // A translation has a note for the user only if it fell back to `OUTBOX_TABLE`.
         let is_unresolvable = !translated.notes.is_empty();
         if is_unresolvable || text.contains(['*', '(', '[', '\\', '+', '|']) {
             return Err(ExpansionError::Unsupported);
@@ -82,6 +84,7 @@ fn expand_item(
         tables.extend(qualified_names(name).ok_or(ExpansionError::Unsupported)?);
     }
 
+    // Tell the user if the wildcards match more than the regular expression did, as when `\d+` became `*`.
     let is_widened = expansion.is_widened
         || expansion.names.iter().any(|it| it.split('.').any(needs_extra_wildcards));
     if is_widened {
@@ -103,8 +106,10 @@ pub(super) fn qualified_names(name: &str) -> Option<Vec<String>> {
         return Some(vec![pair(schema, table)?]);
     }
 
+    // Both halves keep the wildcard.
     let split_at_wildcard =
         |(index, _): (usize, &str)| pair(name.get(..=index)?, name.get(index..)?);
+    // Taking one more than the limit is enough to detect that there are too many.
     let wildcards = name.match_indices('*').take(MAX_UNQUALIFIED_WILDCARDS + 1);
     let tables: Vec<String> = wildcards.map(split_at_wildcard).collect::<Option<_>>()?;
     (1..=MAX_UNQUALIFIED_WILDCARDS).contains(&tables.len()).then_some(tables)
@@ -117,7 +122,8 @@ fn quoted(name: &str) -> Option<String> {
         return None;
     }
     Some(match name.contains(needs_quotes) {
-        // Within quotes, `*` is not a wildcard. The characters that need quotes therefore become wildcards too.
+        // A name with a wildcard cannot be quoted, because `*` is literal within quotes. Instead, each character that would need
+        // quotes is replaced by a wildcard: `Outbox_*` becomes `*utbox_*`.
         true if name.contains('*') => name.replace(needs_quotes, "*").replace("**", "*"),
         true => format!("\"{name}\""),
         false => name.to_owned(),

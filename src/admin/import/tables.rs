@@ -14,7 +14,8 @@ use crate::config::{ConfigError, compile_regex};
 
 const TABLE_LIST_OPTIONS: [&str; 2] = ["table.include.list", "table.whitelist"];
 
-/// Limits both the tables that a predicate may name, and the list entries that those are compared with.
+/// Bounds the work of comparing a [`Predicate`] with the wildcards in the table list. The predicate's pattern is expanded to at
+/// most this many tables, and no wildcard is compared once this many entries of the list have been classified as other tables.
 const MAX_PREDICATE_TABLES: usize = 100;
 
 /// Words in the name of a table that exists only for heartbeats.
@@ -136,7 +137,9 @@ impl<'a> Predicate<'a> {
         let Some(pattern) = name.and_then(|name| connector.get(&name)) else { return Ok(None) };
         let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
         let prefix = prefix.map_or("", |prefix| prefix.value.as_str());
-        // The prefix can be a variable that the pattern contains too. It is then escaped, so that it matches itself.
+        // The prefix can be a variable, such as `${PREFIX}`, which then also occurs in the pattern. Its value is unknown, so the
+        // topics are built with the variable's own text, and that text is escaped in the pattern to match literally. A prefix has
+        // no variable if replacing variables with their defaults leaves it unchanged.
         let is_prefix_literal = substitute_defaults(prefix).is_some_and(|text| text == prefix);
         let text = if is_prefix_literal {
             pattern.value.clone()
@@ -160,7 +163,8 @@ impl<'a> Predicate<'a> {
         tables: &mut Tables,
     ) -> Result<(), ConfigError> {
         let topic = format!("{}.{}", self.prefix, name.replace('"', ""));
-        // Even if a negated predicate accepts the text `events*`, it may exclude a table such as `events_old`.
+        // A name such as `events*` is tested as literal text. A negated predicate can accept that text, and still exclude a table
+        // that the wildcard matches, such as `events_old`.
         let is_uncertain = self.is_negated && name.contains('*');
         let is_match = self.topics.is_match(&topic);
         let is_accepted = if self.is_negated { !is_match } else { is_match };
@@ -171,6 +175,7 @@ impl<'a> Predicate<'a> {
 
         // A name with a wildcard or a `${…}` variable may still include tables that the predicate selects.
         if name.contains(['*', '{']) {
+            // Finding those tables needs a name without a variable, and the list of the tables that the predicate selects.
             let can_compare = !name.contains('{') && tables.others.len() < MAX_PREDICATE_TABLES;
             let routed = match &self.selected {
                 Some(selected) if can_compare => selected.clone(),
@@ -182,6 +187,8 @@ impl<'a> Predicate<'a> {
                     )));
                 }
             };
+            // The selected tables that the wildcard matches are outbox tables. The name itself is added to `others` below, because
+            // it may match further tables.
             let glob = regex::escape(&unquoted_lowercase(&name)).replace(r"\*", ".*");
             let [glob, _unanchored] =
                 compile_regex(&glob).map_err(|problem| list.invalid(&problem))?;
@@ -204,6 +211,7 @@ fn enumerate_tables(pattern: &str, prefix: &str) -> Option<Vec<String>> {
     let table = |topic: &String| {
         let after_prefix = topic.strip_prefix(prefix).or_else(|| topic.strip_prefix('*'))?;
         let name = after_prefix.strip_prefix('.').filter(|name| !name.contains('*'))?;
+        // This adds SQL's quotes where needed. A name without a wildcard has exactly one result.
         qualified_names(name)?.pop()
     };
     let topics =

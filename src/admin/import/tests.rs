@@ -18,6 +18,9 @@ fn import_text(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError>
     super::debezium(&ImportRequest { input: Input { text, file }, ..ImportRequest::default() })
 }
 
+/// The `file` argument for a text that was not read from a file. Its errors show no path.
+const NO_FILE: Option<&Path> = None;
+
 /// The options of a small connector.
 const BASE_OPTIONS: [(&str, &str); 9] = [
     ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
@@ -57,7 +60,7 @@ fn assert_contains(text: &str, part: &str) {
 
 /// Imports `text`, which must fail, and returns the error message.
 fn import_error(text: &str) -> String {
-    import_text(text, None).unwrap_err().to_string()
+    import_text(text, NO_FILE).unwrap_err().to_string()
 }
 
 fn examples_folder() -> PathBuf {
@@ -106,7 +109,7 @@ fn imported_examples_are_valid_and_contain_no_secrets() {
     for name in EXAMPLES {
         let yaml = import_example(name);
         assert!(!yaml.contains("hunter2"), "{name}");
-        let read = Config::parse(&yaml, None, &dummy_env);
+        let read = Config::parse(&yaml, NO_FILE, &dummy_env);
         assert!(read.is_ok(), "{name}: {}\n{yaml}", read.unwrap_err());
     }
 }
@@ -133,11 +136,11 @@ fn imported_connectors_match_their_equivalent_configurations() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let yaml = import_text(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap().yaml;
-        let imported = Config::parse(&yaml, None, &dummy_env).map_err(|error| error.to_string());
+        let imported = Config::parse(&yaml, NO_FILE, &dummy_env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
         let expected = fs::read_to_string(&file).unwrap();
         // The equivalent configuration is parsed without a file path or environment variables.
-        let mut expected = Config::parse(&expected, None, &|_| None).unwrap();
+        let mut expected = Config::parse(&expected, NO_FILE, &|_| None).unwrap();
 
         // Debezium has no equivalent of `headers_from`.
         for route in &mut expected.routes {
@@ -168,6 +171,7 @@ fn imported_connectors_match_their_equivalent_configurations() {
         );
         compared_connectors += 1;
     }
+    // `connectors/debezium` has five files.
     assert_eq!(compared_connectors, 5);
 }
 
@@ -245,7 +249,7 @@ fn oauth_and_aws_iam_logins_are_imported() {
         let yaml = import_minimal_connector(&options).unwrap();
         assert!(!yaml.contains("hush"), "{yaml}");
         let config =
-            Config::parse(&yaml, None, &dummy_env).map_err(|error| format!("{error}\n{yaml}"));
+            Config::parse(&yaml, NO_FILE, &dummy_env).map_err(|error| format!("{error}\n{yaml}"));
         let (_name, sink) = config.unwrap().sinks.remove(0);
         let SinkConfig::Kafka(kafka) = sink else { panic!("{yaml}") };
         kafka.tokens.unwrap()
@@ -258,6 +262,7 @@ fn oauth_and_aws_iam_logins_are_imported() {
     let tokens = import_token_settings(&[&oauth[..], &[url]].concat());
     let TokenSource::Oidc(client) = tokens.source else { panic!("{tokens:?}") };
     assert_eq!((&*client.id, client.scope.as_deref()), ("relay", Some("kafka")));
+    // These are the two `extension_…` options in `jaas`.
     assert_eq!(tokens.extensions.len(), 2, "{:?}", tokens.extensions);
 
     // Without a token endpoint, the user must supply a command.
@@ -285,7 +290,8 @@ const OPTIONS: &str = include_str!("options.txt");
 #[test]
 fn no_option_of_debezium_is_unknown() {
     for option in OPTIONS.split_whitespace() {
-        // Some options reject the dummy value, which also shows that they are known.
+        // The generated file lists each unknown option as `NAME: unknown`. An option that rejects the dummy value `1` is
+        // evidently known, so an error is treated as an empty file.
         let yaml = import_minimal_connector(&[("snapshot.mode", "initial"), (option, "1")])
             .unwrap_or_default();
         assert!(!yaml.contains(": unknown"), "{option}");
@@ -299,13 +305,14 @@ fn no_option_of_debezium_is_unknown() {
 
 #[test]
 fn unlimited_retention_of_new_topics_is_imported() {
+    // For the first two options, -1 selects the broker's default, so they are omitted. For the retention, it means unlimited.
     let connector = connector_json(&[
         ("topic.creation.default.partitions", "-1"),
         ("topic.creation.default.replication.factor", "-1"),
         ("topic.creation.default.retention.ms", "-1"),
     ]);
-    let yaml = import_text(&connector, None).unwrap().yaml;
-    let config = Config::parse(&yaml, None, &dummy_env).unwrap();
+    let yaml = import_text(&connector, NO_FILE).unwrap().yaml;
+    let config = Config::parse(&yaml, NO_FILE, &dummy_env).unwrap();
     let Some((_, SinkConfig::Kafka(kafka))) = config.sinks.first() else { panic!("{yaml}") };
 
     let topics = kafka.create_topics.as_ref().unwrap();
@@ -316,10 +323,11 @@ fn unlimited_retention_of_new_topics_is_imported() {
 
 #[test]
 fn sslmode_allow_omits_the_root_certificate_in_either_case() {
+    // With `allow`, the JDBC driver ignores the root certificate, whereas libpq would use it to verify the server.
     for mode in ["allow", "ALLOW"] {
         let connector =
             connector_json(&[("database.sslmode", mode), ("database.sslrootcert", "/ca.pem")]);
-        let yaml = import_text(&connector, None).unwrap().yaml;
+        let yaml = import_text(&connector, NO_FILE).unwrap().yaml;
         assert_contains(&yaml, "sslmode=allow");
         assert!(!yaml.contains("&sslrootcert="), "{yaml}");
     }

@@ -1,20 +1,25 @@
 //! Tests how `pgoutbox import` converts Avro converters, and which differences from Debezium fail `--strict`.
+//!
+//! The basic connector of `connector_json` sets no converter, snapshot mode or timestamp column. Its only transform is an EventRouter
+//! named `outbox`. A later option replaces an earlier one of the same name, and an empty value counts as not set.
+//! `Summary::unaccepted` returns the names of the differences that fail `--strict`, given those that `--accept` names.
 
 use super::*;
 use crate::schema::{Framing, IdType};
 
-/// Imports a basic connector with these additional options, and loads the result with dummy environment variables.
+/// Imports the basic connector with these additional options, and loads the result with dummy environment variables.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
-    // Neither text has a file path. Each variable is `a:1`, which is also a valid address, except for pgoutbox's own.
-    let imported = import_text(&connector_json(options), None).unwrap();
-    let config = Config::parse(&imported.yaml, None, &|name| {
+    // Every environment variable has the value `a:1`, which is also valid as `host:port`. Only the `PGOUTBOX…` variables are unset.
+    let imported = import_text(&connector_json(options), NO_FILE).unwrap();
+    let config = Config::parse(&imported.yaml, NO_FILE, &|name| {
         (!name.starts_with("PGOUTBOX")).then(|| "a:1".to_owned())
     })
     .unwrap();
     (imported, config)
 }
 
-/// The framing is the way in which a record carries its schema ID.
+/// The framing is the way in which a record carries its schema ID. Apicurio 2 sends the schema's global ID, in headers by default
+/// and otherwise before the data. Apicurio 3 sends its content ID in Confluent's format.
 #[test]
 fn apicurio_framing_depends_on_the_api_version_and_header_option() {
     for (api, headers_enabled, expected) in [

@@ -1,8 +1,10 @@
 //! Tests that `pgoutbox import` finds a connector in every supported file format, and handles files with several or none.
 //!
-//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`. `connector_json` and
-//! `format_base_options_with` first take further options. The latter then takes a separator, and a closure that formats one
-//! option. The `None` in `import_text` is the file name for errors.
+//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`. It has nine options, of which the first is
+//! `connector.class`. It sets `plugin.name` to `pgoutput`, and has no name, so the relay is named after its `topic.prefix`, `shop`.
+//!
+//! - `connector_json(more)` formats these options and `more` as a JSON object, with one option per line.
+//! - `format_base_options_with(more, separator, line)` formats each option with the closure `line`, and joins the results.
 
 use super::*;
 
@@ -69,6 +71,7 @@ fn every_file_format_gives_the_same_configuration() {
             indented(&script, 8)
         ),
         // The options come from a YAML merge key, and the map's own `plugin.name` must override the merged one.
+        // The anchor `x` has `name: shop` in place of the class, so that it is not a connector itself, and a wrong `plugin.name`.
         format!(
             "x: &x\n{}\n  plugin.name: a\nconfig: {{<<: *x, plugin.name: pgoutput, connector.class: Postgres}}",
             base_options_as_yaml(2)
@@ -99,10 +102,11 @@ fn every_file_format_gives_the_same_configuration() {
         ),
     ];
 
-    let expected = import_text(&json, None).unwrap().yaml;
+    let expected = import_text(&json, NO_FILE).unwrap().yaml;
     assert_contains(&expected, "table: shop.events\n");
     for form in forms {
-        let imported = import_text(&form, None).unwrap_or_else(|error| panic!("{error}\n{form}"));
+        let imported =
+            import_text(&form, NO_FILE).unwrap_or_else(|error| panic!("{error}\n{form}"));
         assert_eq!(imported.yaml, expected, "{form}");
     }
 }
@@ -137,6 +141,7 @@ fn debezium_server_environment_overrides_its_properties() {
          - {{name: DEBEZIUM_SOURCE_DATABASE_USER, valueFrom: {{secretKeyRef: {{}}}}}}"
     );
     assert_eq!(parsed_option(&text, "sink.rabbitmq.routingKey"), "${env:KEY}.a");
+    // Debezium Server runs with the Quarkus profile `prod`, so that entry overrides the plain one, and the `%dev` entry is ignored.
     assert_eq!(parsed_option(&text, "topic.prefix"), "p");
     assert_eq!(parsed_option(&text, "database.user"), "${env:DEBEZIUM_SOURCE_DATABASE_USER}");
 }
@@ -146,7 +151,7 @@ fn a_debezium_operator_resource_is_imported() {
     let text = "kind: DebeziumServer\nspec:\n  sink: {type: kafka, config: {producer.bootstrap.servers: k:1}}\n  \
                 source: {class: PostgresConnector, config: {}}\n  \
                 transforms: [{type: EventRouter, config: {route.by.field: kind}}]";
-    let yaml = import_text(text, None).unwrap().yaml;
+    let yaml = import_text(text, NO_FILE).unwrap().yaml;
     assert_contains(&yaml, "brokers: k:1");
     assert_contains(&yaml, "aggregate_type: kind");
 }
@@ -174,9 +179,10 @@ fn one_of_several_connectors_must_be_chosen() {
     assert_contains(&chosen("2").unwrap().yaml, "slot: a\n");
     assert_contains(&chosen("c").unwrap_err().to_string(), "no connector `c`");
 
-    // The JSON around `b` is truncated on line 23, which leaves `a` as the only outbox connector.
+    // The JSON list around `b` is never closed, which leaves `a` as the only outbox connector. The error is on the last line,
+    // 23, because the sink takes 1 line, and `a` and `b` take 11 each.
     let imported =
-        import_text(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), None).unwrap();
+        import_text(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), NO_FILE).unwrap();
     assert_contains(&imported.summary.to_string(), "`a` was imported");
     assert_contains(&imported.summary.to_string(), "was skipped: 23:");
 }
@@ -207,7 +213,7 @@ fn input_that_exceeds_a_size_limit_is_rejected() {
     // Each variable is twice as long as the previous one.
     let doubling: String = (1..60).map(|n| format!("V{n}=$V{0}$V{0}\n", n - 1)).collect();
     let options: String = (0..1001).map(|n| format!("o{n}=1\n")).collect();
-    // This pattern matches 2^26 names.
+    // This pattern matches 2^26 table names.
     let tables = format!("s.t{}", "(a|b)".repeat(26));
     for (text, limit) in [
         (format!("#!/bin/sh\nV0=x\n{doubling}"), "too complex"),
