@@ -1,7 +1,7 @@
-//! Decides at which destinations the last event of one key may be an old one after a resend.
+//! Tracks, for one ordering key, which destinations a resend may leave with an old event as the last one that they received.
 //!
 //! A resend *rewinds* a key at a destination when an old event arrives there. The key is *incomplete* at that destination if
-//! its newest events then fail to follow. The key's replay reports here what becomes of each row.
+//! its newest events then fail to follow. The `KeyReplay` that resends the key reports here what becomes of each row.
 //!
 //! A row's *place* is its position within its key. A *live* event is one that the relay delivers normally during the resend.
 
@@ -26,7 +26,7 @@ struct DestinationState {
     last_arrival: LastArrival,
     /// The place of the last row that the destination acknowledged.
     acknowledged_place: Option<i64>,
-    /// The events after that row that the destination will not receive.
+    /// The events after that row that the destination will not receive: the ID of the first, the place of the last, and the cause.
     missing: Option<MissingEvents>,
 }
 
@@ -65,8 +65,8 @@ impl Completeness {
         });
     }
 
-    /// Records that the key stops halfway. One consumer often reads several destinations, so a key that is rewound at one of
-    /// them then counts as rewound at the others.
+    /// Records that the resend has given up on the key's remaining rows. If the key is rewound at any destination, it then counts as
+    /// rewound even where nothing has arrived, because one consumer often reads several destinations.
     pub(super) fn on_stop(&mut self) {
         if self.destinations.iter().any(|state| state.last_arrival == LastArrival::Resent) {
             self.assumes_rewound = true;
@@ -75,8 +75,8 @@ impl Completeness {
 
     /// Records that the destination has acknowledged `row`, which supersedes the earlier rows that it lacks.
     pub(super) fn on_acknowledged(&mut self, destination: Option<&str>, row: &ResendRow) {
-        // A deleted row cannot be routed. If it was attributed to no known destination, a newer row at any destination supersedes
-        // it.
+        // A row that was deleted before it could be resent cannot be routed, so `on_missing` may have recorded it under the unknown
+        // destination. This newer row supersedes it, whichever destination has acknowledged it.
         for unknown in self.destinations.iter_mut().filter(|state| state.name.is_none()) {
             unknown.missing.take_if(|missing| missing.cause == IncompleteCause::Deleted);
         }
@@ -99,7 +99,8 @@ impl Completeness {
                 state.add_missing(row, cause);
             }
         }
-        // A deleted row is attributed only to the destinations seen so far, if there are any.
+        // A deleted row has no destination, so the loop above has added it to all destinations seen so far. It is recorded under the
+        // unknown destination only if there are none.
         if cause != IncompleteCause::Deleted || self.destinations.is_empty() {
             self.update(destination, |state| state.add_missing(row, cause));
         }
@@ -113,7 +114,8 @@ impl Completeness {
             .filter_map(|state| state.missing.as_ref())
     }
 
-    /// Whether the destination has acknowledged what an earlier resend left missing, and everything since.
+    /// Returns whether this resend has delivered the events that an `earlier` one left missing, and lacks nothing newer at their
+    /// destination. If that destination is unknown, no destination may lack events, and at least one must have got far enough.
     pub(super) fn covers(&self, earlier: &MissingEvents) -> bool {
         let mut relevant = self
             .destinations
@@ -166,7 +168,7 @@ impl DestinationState {
             Some(earlier) if earlier.cause != IncompleteCause::Deleted => earlier.event,
             _ => row.id.clone(),
         };
-        // Only a newer row can replace a deleted one.
+        // A deleted row can never be resent, so a later resend must reach a place beyond it to complete the key.
         let place =
             if cause == IncompleteCause::Deleted { row.place.saturating_add(1) } else { row.place };
         self.missing = Some(MissingEvents { destination: self.name.clone(), event, place, cause });
@@ -214,7 +216,8 @@ mod tests {
     #[test]
     fn only_a_newer_row_replaces_a_deleted_one() {
         let mut key = acknowledged_up_to(1);
-        key.on_missing(None, &row(2), IncompleteCause::Deleted);
+        let unknown_destination = None;
+        key.on_missing(unknown_destination, &row(2), IncompleteCause::Deleted);
         let missing = key.incomplete().next().unwrap();
         assert!(!acknowledged_up_to(2).covers(missing));
         assert!(acknowledged_up_to(3).covers(missing));

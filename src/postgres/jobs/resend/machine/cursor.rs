@@ -66,12 +66,12 @@ impl JobCursor {
     }
 }
 
-/// Decodes the last key of a stored range of keys. Returns `None` if the range is empty.
+/// Decodes a stored "last key", such as the last key that the job may have begun to send. Returns `None` if there is no such key.
 pub(super) fn decode_last_key(stored: i64) -> Option<i64> {
     (stored != BEFORE_FIRST_KEY).then_some(stored)
 }
 
-/// Encodes the last key of a range of keys, which is `None` if the range is empty.
+/// Encodes such a last key for storage, as the inverse of [`decode_last_key`].
 pub(super) fn encode_last_key(key: Option<i64>) -> i64 {
     key.unwrap_or(BEFORE_FIRST_KEY)
 }

@@ -5,7 +5,8 @@ use super::interface::{ResendKey, ResendRow};
 /// The hash by which SQL sorts the example key. Its value is arbitrary.
 pub(super) const KEY: i64 = 7;
 
-/// Returns the example key, whose first selected row is `row(1)`. The core knows it by another arbitrary hash, 70.
+/// Returns the example key, whose resend starts at `row(1)`. A key has two hashes: SQL computes `key`, and the relay's core
+/// computes `ordering_key`. Both values are arbitrary here.
 pub(super) fn key() -> ResendKey {
     ResendKey {
         key: KEY,

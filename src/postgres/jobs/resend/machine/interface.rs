@@ -12,7 +12,7 @@ use crate::postgres::store::incomplete::{IncompleteEdit, IncompleteKey};
 use crate::postgres::store::resend_job::{ResendJob, TableLayout};
 use crate::report::resend::ResendCursor;
 
-/// The most keys in one batch.
+/// The most keys in one *batch*: the keys whose rows are listed by one query and then resent together.
 pub const MAX_BATCH_KEYS: usize = 5000;
 
 /// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`,
@@ -55,7 +55,7 @@ pub struct ResendLimits {
 pub struct SelectedTable {
     /// The table's OID and name, and the SQL expressions for a row's key and place.
     pub layout: TableLayout,
-    /// A hash of each of its routes, in order.
+    /// A hash of the settings of each of the table's routes, in order. A resumed job compares them to detect changed routes.
     pub routes: Vec<u32>,
     /// Whether the job's filter selects every event of the table.
     pub has_all_rows: bool,
@@ -98,6 +98,7 @@ pub struct ReadRow {
     pub event: OutboxEvent,
     pub xid: u32,
     pub place: i64,
-    /// Whether the event is stored as parked, skipped or dead. Its rejection then does not make its key incomplete.
+    /// Whether `pgoutbox.parked` has the event, as parked, skipped or a dead letter. If a destination rejects such an event during
+    /// the resend, its key does not count as incomplete.
     pub is_in_parking_table: bool,
 }

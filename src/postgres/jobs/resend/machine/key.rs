@@ -49,7 +49,8 @@ pub(super) struct KeyReplay {
     phase: KeyPhase,
     catch_up: CatchUp,
     stop: Option<KeyStop>,
-    /// Whether a schema violation has already added this key to [`ResendProgress::stopped`].
+    /// Whether this key is already in [`ResendProgress::stopped`], the count of failed keys that the operator sees. A key is added
+    /// at its first schema violation, although its remaining rows are still sent.
     is_counted_as_stopped: bool,
     /// Tracks which destinations may be left without the key's newest event.
     completeness: Completeness,
@@ -62,7 +63,7 @@ pub(super) struct ReplayScope {
     pub(super) has_earlier_rows: bool,
     /// The next batch lists more rows of the key.
     pub(super) has_later_rows: bool,
-    /// The job was started with `--only`, so it repeats no live events.
+    /// The job was started with `--only`, so it sends just the selected events, and repeats no live events.
     pub(super) is_selection_only: bool,
 }
 
@@ -99,7 +100,8 @@ enum CatchUp {
     Needed,
     /// The core has been asked. If it reports events, the state returns to `Needed`.
     Requested,
-    /// Every further live event follows the rows that were sent. If a row must be repeated, the state returns to `Needed`.
+    /// The core has reported no new live event, so any later one arrives after all resent rows. If a row must be sent again, the
+    /// state returns to `Needed`.
     Done,
 }
 
@@ -109,7 +111,8 @@ pub(super) enum RowState {
     InFlight,
     Reported {
         outcome: Box<ResendOutcome>,
-        /// Whether the event is parked, skipped or dead, or its route discards it. Its rejection then leaves nothing missing.
+        /// Whether a rejection of this row is acceptable, and does not make the key incomplete. That is so if the event is stored
+        /// as parked, skipped or a dead letter, or if its route discards rejected events.
         is_optional: bool,
     },
     Deleted,
@@ -316,6 +319,8 @@ impl KeyReplay {
             self.phase = KeyPhase::Sending;
         }
 
+        // Nothing is in flight, so any row that is still pending has failed, was withheld, or follows such a row. Removing these
+        // rows from `pending` makes them unread, so that they are sent again.
         let mut to_repeat = std::mem::take(&mut self.pending);
         let Some(RowState::Reported { outcome, .. }) = to_repeat.pop_front() else { return None };
         if self.catch_up == CatchUp::Done {
@@ -392,8 +397,9 @@ impl KeyReplay {
 
     /// Returns the place to store as the job's cursor, or `None` if the cursor cannot move into this key.
     ///
-    /// A restart repeats only the rows after that place. It always precedes the last listed row, because a restart finds
-    /// only keys with rows after the cursor, and this key may still have live events to repeat.
+    /// A restart repeats only the rows after the cursor, so the place is just before the first unsettled row. Even if all rows are
+    /// settled, it stays before the last listed row. This key may still have live events to repeat, and a restart would not find
+    /// the key unless it has a row after the cursor.
     pub(super) fn checkpoint(&self) -> Option<i64> {
         let last_listed = self.listed_count.checked_sub(1)?;
         let first_repeated = self.rows.get(self.settled_count.min(last_listed))?;
@@ -408,13 +414,14 @@ impl KeyReplay {
         let Some(key) = &entry.key else { return false };
         let missing = &entry.missing;
         let includes_missing_rows = if key.number == self.number() {
-            // If the entry names a destination, the check of its acknowledgements below is sufficient. Otherwise the replay
-            // must include the first missing event, or continue an earlier batch.
+            // If the entry names a destination, `covers` below checks that this destination has acknowledged enough. Otherwise the
+            // replay must also have started early enough: it includes the first missing event, or continues an earlier batch.
             missing.destination.is_some()
                 || self.scope.has_earlier_rows
                 || self.has_event(&missing.event)
         } else {
-            // The ordering key may have had other columns when the entry was recorded, so its rows identify it.
+            // The entry may still concern this key, whose number changes if other columns are configured as the ordering key. It does
+            // if this replay has both the entry's first missing event and the place of its last one.
             let has_last_place =
                 self.rows.binary_search_by_key(&missing.place, |row| row.place).is_ok();
             has_last_place && self.has_event(&missing.event)

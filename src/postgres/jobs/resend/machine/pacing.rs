@@ -15,7 +15,7 @@ pub const MAX_PAGE_BYTES: usize = 1 << 20;
 const MAX_PAGE_EVENTS: usize = 500;
 /// A slower acknowledgement reduces the depth, and a faster one increases it.
 const TARGET_LATENCY: Duration = Duration::from_millis(200);
-/// At this depth, one event of a key is in flight, and the next one is ready.
+/// The lowest depth. It allows one event of a key to be on its way to the destination, while the next waits in the core's queue.
 const MIN_DEPTH: usize = 2;
 const INITIAL_DEPTH: usize = 16;
 /// The number of parallel requests that is assumed if the sink reports none.
@@ -83,6 +83,7 @@ impl Pacing {
         let lowest_rate = rate.into_iter().chain(half_relay_rate).min();
         Self {
             rate: lowest_rate.map(|rate| rate.max(1)),
+            // At most two pages are in flight, however large the window is.
             max_events: (limits.window_events / 2).clamp(1, 2 * MAX_PAGE_EVENTS),
             depth: INITIAL_DEPTH,
             concurrency: DEFAULT_CONCURRENCY,
@@ -111,6 +112,7 @@ impl Pacing {
         self.rate_due.max(self.last_read_at + delay)
     }
 
+    /// Returns the limits for the next page. It must be empty while more than one page's worth of bytes is in flight.
     pub(super) fn budget(&self, now: Instant) -> PageBudget {
         let room = self.max_events.saturating_sub(self.events_in_flight).min(self.page_rows);
         let rate_per_page = (self.rate() / PAGES_PER_SECOND).max(1);
@@ -123,8 +125,8 @@ impl Pacing {
         }
     }
 
-    /// Returns the limit on paced events in flight across all keys. It allows `MIN_DEPTH` events for each parallel request,
-    /// so that even a slow destination can use all of them.
+    /// Returns the limit on paced events in flight across all keys: the depth of one key, plus `MIN_DEPTH` events for each request
+    /// that the destination takes in parallel. Those requests thus stay busy even when a high latency has reduced the depth.
     fn max_paced_events(&self) -> usize {
         (self.depth + MIN_DEPTH * self.concurrency).min(self.max_events)
     }
@@ -147,6 +149,7 @@ impl Pacing {
         self.bytes_in_flight += bytes;
     }
 
+    /// Records that an event of this size is no longer in flight, whether or not it was delivered.
     pub(super) fn on_outcome(&mut self, bytes: usize) {
         self.events_in_flight -= 1;
         self.bytes_in_flight -= bytes;

@@ -13,6 +13,9 @@
 //! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
 //! key.
 //!
+//! An *earlier release* is an older version of pgoutbox, which may have run the job before an upgrade. It stores `started` only after
+//! sending, so further keys may have begun. `layout.is_lagging` is set until this relay has found and reserved those keys.
+//!
 //! [`tables`] moves the range from table to table, and [`entries`] records the keys that it leaves incomplete.
 
 mod entries;
@@ -65,14 +68,13 @@ pub(super) enum JobOrigin {
 
 impl JobRange {
     pub(super) fn new(job: ResendJob, slot: String, origin: JobOrigin) -> Self {
-        // Earlier releases do not update the layout, and may have begun keys beyond `started`. `is_lagging` records that doubt
-        // until `extend_inherited_range` has reserved those keys.
+        // The job has no current layout if it is new, or if an earlier release has run it, which is possible only if it is inherited.
         let layout = job.current_layout().cloned().unwrap_or_else(|| ResendLayout {
             is_lagging: origin == JobOrigin::Inherited,
             ..ResendLayout::default()
         });
         let last_begun_key =
-            job.progress.started.as_ref().and_then(|(_, key)| decode_last_key(*key));
+            job.progress.started.as_ref().and_then(|(_table_name, key)| decode_last_key(*key));
         Self {
             job,
             layout,
@@ -154,11 +156,13 @@ impl JobRange {
         }
     }
 
-    /// Treats the batch that ends with `last_key` as begun, if an earlier release has run the job. Such a release stores
-    /// `started` late, so its open range extends to the end of the first batch that reaches beyond `started`.
+    /// Reserves the keys that an earlier release may have begun, and treats them as begun. Does nothing if no such release ran the job.
+    ///
+    /// Keys are resent in batches, and `last_key` is the last key of the next batch. The earlier release can have got as far as the
+    /// end of the first batch that has keys beyond `started`.
     pub(super) fn extend_inherited_range(&mut self, last_key: i64) {
         if self.layout.is_lagging {
-            // The doubt remains if this batch does not reach beyond `started` yet.
+            // If this batch ends at or before `started`, the batch after it may have begun too, so the flag stays set.
             self.layout.is_lagging = self.is_reserved(last_key);
             self.last_begun_key = Some(last_key);
             self.reserve(last_key);
@@ -179,7 +183,8 @@ impl JobRange {
         }
     }
 
-    /// Moves the cursor within an unfinished key.
+    /// Moves the cursor to `place` within an unfinished key. The layout remembers that key and its undelivered events so far, so that
+    /// they can still be recorded as incomplete after a restart.
     pub(super) fn checkpoint(&mut self, replay: &KeyReplay, place: i64) {
         self.set_cursor(JobCursor::Within { key: replay.number(), place });
         if replay.key().ordering_key.is_some() {
@@ -213,7 +218,7 @@ impl JobRange {
     }
 
     /// Stores a rejection, so that the row is omitted after a restart. A receiver that deduplicates could otherwise accept the
-    /// row at the second attempt, but discard the key's later events as duplicates. Its last event would then be an old one.
+    /// row at the second attempt, but discard the key's later events as duplicates. It would be left with an old event.
     pub(super) fn add_rejection(&mut self, row: RejectedRow) {
         self.layout.rejected.insert(row);
         self.must_save = true;
@@ -263,6 +268,7 @@ impl JobRange {
     /// Records the table as incomplete, because a canceled job cannot read the rows of its unfinished keys.
     pub(super) fn abandon_unfinished_keys(&mut self, list: &mut IncompleteList) {
         self.record_incomplete_table(IncompleteCause::Canceled, list);
+        // `waits` is the wait reason, which here says why the rows cannot be read.
         self.cancellation_failure = self.job.progress.waits.take();
     }
 
@@ -274,8 +280,8 @@ impl JobRange {
                 "cannot complete the keys of a canceled resend; they may end with old events"
             );
         }
-        // `stopped` tells the operator how many keys have failed. A table that is recorded as incomplete as a whole adds nothing
-        // to that count, but the job must not appear to have succeeded.
+        // `stopped` tells the operator how many keys have failed. Recording a whole table as incomplete does not increase it. So if
+        // this job has recorded anything as incomplete, the count is raised to at least 1, or the job would appear to have succeeded.
         if self.has_own_entries(list) {
             self.job.progress.stopped = self.job.progress.stopped.max(1);
         }

@@ -13,7 +13,7 @@ use super::*;
 
 const ACKNOWLEDGED: ResendResult = ResendResult::Acknowledged { concurrency: None };
 
-/// A replay of three rows, of which the first two are in flight.
+/// Returns a replay of three rows, of which the first two are in flight. The fixture's `row(n)` is the row at place `n`.
 fn replay() -> KeyReplay {
     let rows = vec![row(1), row(2), row(3)];
     let mut replay = KeyReplay::new(key(), rows, ReplayScope::default(), Completeness::default());
@@ -24,6 +24,7 @@ fn replay() -> KeyReplay {
 
 /// Reports the result of the row at `index`. Returns a failure once it is time to schedule its retry.
 fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<FailedAttempt> {
+    // After any result but an acknowledgement, the core pauses the key: it withholds the key's later resent events.
     let pauses_key = !matches!(result, ResendResult::Acknowledged { .. });
     let outcome = ResendOutcome { result, destination: None, may_have_arrived: true, pauses_key };
     // The rejection of an optional row would not make the key incomplete.
@@ -45,6 +46,7 @@ fn a_failed_key_drains_and_then_retries_one_row() {
     let now = Instant::now();
     let mut replay = replay();
     let failure = Failure::transient("timed out");
+    // This is an ordinary failure: the destination's health is unknown, and the row was not blocked by parked events.
     let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: false };
 
     // The first row fails. Nothing is sent or retried until the second row has an outcome too.
@@ -74,8 +76,8 @@ fn a_key_finishes_only_when_no_live_event_remains() {
     replay.on_noted([3, 4].map(|place| NotedEvent { id: row(place).id, xid: None }).to_vec());
     assert_eq!(replay.rows().len(), 4);
 
-    // All four rows are acknowledged, but more live events may have arrived. The checkpoint stays before the last of
-    // the original rows, so that a restart still finds the key.
+    // All four rows are acknowledged, but more live events may have arrived. The *checkpoint* is the place after which
+    // a restart resumes. It stays at 2, before the last of the three original rows, so that a restart still finds a row of the key.
     replay.on_read(RowState::InFlight);
     for index in 0..4 {
         report(&mut replay, index, ACKNOWLEDGED);

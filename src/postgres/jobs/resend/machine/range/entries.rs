@@ -2,7 +2,7 @@
 //! events again, but not its newest one after them. The job adds an *entry* for each such key, and removes those that it has
 //! *repaired* by delivering the missing events. An entry names the job that added it by `asked_at`, the time of the request.
 //!
-//! A job with `--only` does neither, because it does not promise that a key ends on its newest event.
+//! A job with `--only` neither adds nor removes entries, because it resends just the selected events, without the later ones.
 //!
 //! A *replay* is the resend of one key. Keys are resent in the order of their *number*, which is a hash, and the rows of
 //! a key in the order of their *place*. The job's *layout* stores the table, routes and key that its cursor refers to.
@@ -40,6 +40,7 @@ impl JobRange {
             }
         }
 
+        // The replay has already counted its key if one of its events violated a schema.
         if counts_as_stopped && !replay.is_counted_as_stopped() {
             self.job.progress.stopped += 1;
         }
@@ -56,6 +57,7 @@ impl JobRange {
         if self.job.only {
             return;
         }
+        // `layout.key` is set only while the cursor is within an unfinished key.
         let Some(key) = self.layout.key.take_if(|key| Some(key.number) != next_key) else { return };
         let Some(table) = self.tables.front() else { return };
 
@@ -72,9 +74,11 @@ impl JobRange {
 
     /// Whether `entry` stands for the whole current table, and this job repairs it by resending all of its rows.
     pub fn repairs_table(&self, entry: &IncompleteEntry) -> bool {
-        // An entry that this job has added counts only if the table changed, because the job then starts it again.
+        // A job cannot repair an entry that it has added itself, because it does not go back to the affected keys. The exception is
+        // `TableChanged`, after which the job starts the table again.
         let is_own_failure = entry.asked_at == self.job.asked_at
             && entry.missing.cause != IncompleteCause::TableChanged;
+        // `has_all_rows` says that the job's filter selects every event of the table.
         entry.key.is_none()
             && !is_own_failure
             && self.can_repair(entry)
@@ -90,7 +94,7 @@ impl JobRange {
         if !self.job.only
             && let Some(table) = &self.layout.table
         {
-            // Some keys began before the routes changed, so their former destinations may lack events too.
+            // `rerouted` is set if the routes changed while keys were partly sent. Their former destinations may then lack events too.
             if self.layout.rerouted.is_some() {
                 list.add(self.table_entry(table, IncompleteCause::Rerouted));
             }
@@ -114,7 +118,8 @@ impl JobRange {
         is_same_table && !self.job.only && !entry.is_rerouted() && entry.to == self.job.to
     }
 
-    /// The events that a former destination may lack, if the key began under other routes.
+    /// Returns the events that the key's former destination may lack, or `None` unless the routes changed after its resend had begun.
+    /// `layout.rerouted` is the number of the last key that had begun at that change.
     fn missing_at_former_destination(&self, replay: &KeyReplay) -> Option<MissingEvents> {
         let last_rerouted_key = self.layout.rerouted?;
         if replay.number() > last_rerouted_key {

@@ -5,7 +5,7 @@
 //! as *incomplete*, which tells the operator that consumers may have outdated state.
 //!
 //! The job's *layout* stores the table and routes that the cursor refers to. `progress.started` has the table name and
-//! hash of the last key that may have been sent. The layout is *lagging* if an earlier release wrote `started`, in which
+//! hash of the last key that may have been sent. The layout is *lagging* if an older version of pgoutbox wrote `started`, in which
 //! case further keys may have been sent.
 
 use super::super::cursor::{JobCursor, encode_last_key};
@@ -17,12 +17,12 @@ use crate::postgres::store::resend_job::TableLayout;
 use crate::primitives::sabotage::{self, Fault};
 
 impl JobRange {
-    /// The current table's OID. Returns `None` before the tables are described, and after the last one.
+    /// The current table's OID. Returns `None` before [`Self::on_tables`] is called, and after the last table.
     pub fn table_oid(&self) -> Option<u32> {
         self.tables.front().map(|table| table.layout.oid)
     }
 
-    /// Whether the job knows which table its cursor is in, even if that table cannot be described now.
+    /// Whether the job knows which table its cursor is in, even if that table cannot be looked up in the catalog now.
     pub fn has_stored_table(&self) -> bool {
         self.layout.table.is_some()
     }
@@ -45,8 +45,8 @@ impl JobRange {
             (None, _) => false,
         };
         if has_changed {
-            // When the table starts again, a receiver that deduplicates could accept a row that it rejected before, but discard
-            // the key's later events as duplicates. Its last event would then be an old one.
+            // Starting the table again also resends the rows that were rejected, which `not_sent` counts. A receiver that deduplicates
+            // could accept such a row now, but discard the key's later events as duplicates, and so be left with an old event.
             let has_rejections = self.job.progress.not_sent > 0 || !self.layout.rejected.is_empty();
             if current.is_some() && has_rejections {
                 self.record_incomplete_table(IncompleteCause::Rejected, incomplete_list);
@@ -144,7 +144,9 @@ impl JobRange {
         };
 
         let progress = &mut self.job.progress;
-        let nothing_started = (table.name.sql(), encode_last_key(None));
+        // This value of `started` lies before the table's first key. Such pairs are ordered by table name, and then by key.
+        let no_key = None;
+        let nothing_started = (table.name.sql(), encode_last_key(no_key));
         progress.started = match progress.started.take() {
             // An earlier release has run this job, and its `started` may already lie in this table or a later one.
             Some(started) if self.layout.is_lagging => Some(started.max(nothing_started)),
@@ -152,7 +154,7 @@ impl JobRange {
         };
         progress.cursor = Some(JobCursor::TableStart.encode(table.name.sql()));
 
-        // A table that starts again keeps its original name, which the job's filter may use.
+        // If the same table starts again after a rename, the layout keeps its old name, because the job's filter may use that name.
         if let Some(previous) = previous
             && previous.oid == table.oid
         {
