@@ -1,8 +1,8 @@
 //! Compares the outbox tables with the Kafka topics that their events go to, for `pgoutbox verify`. It only reads.
 //!
 //! It reads the relay's stored state first, then the rows, and the topics last. Every row that the state counts as
-//! processed must therefore be in its topic by the time that is read. The relay's own routes decide which topic that
-//! is. An event that is not there is judged by its receipts, because an earlier configuration may have sent it elsewhere.
+//! processed must therefore be in its topic by the time the topic is read. The configured routes give each event's topic.
+//! If an event is not there, its receipts are consulted, because an earlier configuration may have sent it elsewhere.
 //!
 //! A row and its record are matched by their *identity*, a hash of the sink, topic, key and event ID. If the events do
 //! not fit in memory, the comparison takes several *passes*. Each reads all rows and records, but compares only some keys.
@@ -71,7 +71,7 @@ struct Comparison<'a> {
     logs: HashMap<usize, TopicLogs>,
     /// The headers to extract from each record.
     headers: WantedHeaders,
-    /// Whether no record's timestamp is much earlier than its row's creation time, so that the two can be compared.
+    /// Whether Kafka's timestamps can be compared with the rows' creation times. They cannot if a route takes them from another column.
     has_comparable_timestamps: bool,
     /// Gives each partition of the compared topics an index.
     partitions: PartitionTable,
@@ -150,7 +150,8 @@ pub async fn verify(
         logs,
         headers: WantedHeaders {
             ids: id_headers.into_iter().map(str::to_owned).collect(),
-            // These headers identify a resent record, and a dead letter's original topic. `records` relies on their order.
+            // The first header identifies a resent record, and the second holds a dead letter's original topic. The submodule `records`
+            // reads their values by position, so the order matters.
             extra: vec![RESENT_HEADER, ORIGINAL_TARGET_HEADER],
         },
         has_comparable_timestamps: has_comparable_timestamps(config),
@@ -209,6 +210,7 @@ impl Comparison<'_> {
             // Judge the events that no topic had by their receipts.
             Box::pin(self.consult_receipts(on_progress)).await?;
 
+            // Give each event a verdict, such as found or missing. `retentions` says which records Kafka itself may have deleted.
             let report = &mut self.report;
             let partitions = &self.partitions;
             let needs_another_pass =
@@ -301,7 +303,7 @@ impl Comparison<'_> {
                 }
                 return Ok(());
             }
-            // The event cannot be routed, so it counts as one absent event with the row's status.
+            // The event cannot be routed, so it has no record. Count it under the row's status, such as parked or unprocessed.
             Located::Undeliverable => {
                 if self.is_first_pass {
                     self.report.absent.add(row.status, 1);
@@ -313,10 +315,12 @@ impl Comparison<'_> {
         let Some(logs) = self.logs.get(&topic.sink) else { return Ok(()) };
         let identity = identity_of(&location);
         let MessageLocation { id, header_id, key, partition, ordering_key, .. } = location;
+        // Unless the route sets the partition, the key's hash selects it. An event without a key is hashed by its ID.
         let partition_of_key = || logs.partition_of(&topic.name, key.as_ref().unwrap_or(&id));
         let partition_index =
             self.partitions.index_of(&topic, partition.unwrap_or_else(partition_of_key), logs);
 
+        // A receipt is identified by the event's ID and creation time. If the scan selected no time, take it from the event's columns.
         let created =
             row.created_micros.map(Timestamp::from_micros).or_else(|| row.event.receipt_time());
         let event = ComparedEvent {
@@ -327,7 +331,7 @@ impl Comparison<'_> {
             receipt: ReceiptKey::new(&id, created),
             id_hash: id_hash(&normalize_id_header(&header_id)),
             group: self.groups.get_or_insert(table_index, &row.event),
-            // This says whether the row seems to predate the relay, in case it has neither a record nor a receipt.
+            // This says whether the row seems to predate the relay, which would explain why it has neither a record nor a receipt.
             evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };
@@ -344,7 +348,7 @@ impl Comparison<'_> {
     }
 
     /// Returns the event's topic, or `None` if the event is not compared. It also records, for the report, the events of
-    /// other sinks than Kafka and the topics without an ID header.
+    /// RabbitMQ sinks and the topics without an ID header.
     fn topic_to_compare(&mut self, location: &MessageLocation) -> Option<ComparedTopic> {
         let sink = usize::from(location.sink.0);
         let Destination::Topic(name) = &location.destination else {
@@ -355,9 +359,9 @@ impl Comparison<'_> {
             }
             return None;
         };
-        if !self.logs.contains_key(&sink)
-            || self.filter.topic.as_ref().is_some_and(|it| **it != **name)
-        {
+        let is_kafka_sink = self.logs.contains_key(&sink);
+        let is_filtered_out = self.filter.topic.as_ref().is_some_and(|wanted| **wanted != **name);
+        if !is_kafka_sink || is_filtered_out {
             return None;
         }
         let route = self.config.routes.get(usize::from(location.route.0))?;

@@ -47,7 +47,7 @@ pub(super) enum Evidence {
     NoReceipt,
     /// It has no receipt, and its row existed when the relay was set up for the table.
     BeforeSetup,
-    /// It has no receipt, and the table no longer shows whether its row existed then.
+    /// It has no receipt, and the table no longer shows whether its row existed when the relay was set up.
     MaybeBeforeSetup,
     /// Its only receipt comes from a relay that printed it to standard output instead of sending it to Kafka.
     Printed,
@@ -73,8 +73,8 @@ pub(super) struct ComparedEvent {
     pub(super) insert_order: i64,
     /// The row's creation time since the Unix epoch, or [`UNKNOWN_TIME`].
     pub(super) created_micros: i64,
-    /// The index, among the partitions of all compared topics, of the one that has the event's first record. Until a
-    /// record is found, it is the partition in which one is expected.
+    /// The partition that has the event's first record, or is expected to have it if none has been found yet. The partitions of all
+    /// compared topics are numbered consecutively, so this index also identifies the sink and the topic.
     pub(super) partition_index: u32,
     pub(super) status: RowStatus,
     /// Whether the payload is NULL. The record may then be a tombstone, which compaction eventually removes.
@@ -95,7 +95,7 @@ pub(super) struct ComparedEvent {
     pub(super) evidence: Evidence,
 }
 
-/// The events of one pass: those whose identity starts with the `prefix_bits` bits of `prefix`. By default, all.
+/// Selects the events of one pass: those whose identity has `prefix` in its top `prefix_bits` bits. The default selects all events.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyHashRange {
     prefix_bits: u32,
@@ -202,6 +202,7 @@ impl ComparedEvent {
     /// Returns whether this event is known to precede `other`. The insert order alone does not prove that, because
     /// concurrent transactions can commit in the opposite order. The records' timestamps must therefore agree with it.
     fn is_before(&self, other: &Self) -> bool {
+        // Events with equal timestamps and creation times are taken to be from one transaction, within which the insert order holds.
         let is_same_time = self.record_time_ms == other.record_time_ms
             && self.created_micros == other.created_micros;
         self.insert_order < other.insert_order
@@ -398,10 +399,13 @@ fn judge_key(
     // The key is stale if its last record is a duplicate or resend of an older event.
     let last_in_topic =
         events.iter().filter(|event| event.last_offset >= 0).max_by_key(|event| event.last_offset);
+    let ends_with_repeated_record = |event: &ComparedEvent| {
+        event.last_offset > event.first_offset || event.is_first_record_resent
+    };
     if has_ordering_key
         && let Some(event) = last_in_topic
         && let Some(newest) = newest
-        && (event.last_offset > event.first_offset || event.is_first_record_resent)
+        && ends_with_repeated_record(event)
         && event.is_before(newest)
     {
         on_verdict(event, Verdict::Stale);
@@ -415,6 +419,7 @@ fn verdict_without_record(
     retention: PartitionRetention,
     newest_found_order: Option<i64>,
 ) -> Verdict {
+    // `UNKNOWN_TIME` precedes every cutoff, so an event without a creation time counts as old.
     let is_old = |until_ms: i64| event.created_micros.div_euclid(1000) <= until_ms;
     let is_superseded = newest_found_order.is_some_and(|newest| newest > event.insert_order);
     match event.status {

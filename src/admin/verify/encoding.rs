@@ -142,6 +142,7 @@ fn parse_schema_wrapper(bytes: &[u8]) -> Option<WithSchema<'_>> {
         return None;
     }
     let wrapper: WithSchema<'_> = serde_json::from_slice(bytes).ok()?;
+    // The only JSON value that starts with `n` is `null`.
     let schema_is_object_or_null = wrapper.schema.get().starts_with(['{', 'n']);
     schema_is_object_or_null.then_some(wrapper)
 }

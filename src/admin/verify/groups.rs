@@ -1,6 +1,6 @@
 //! Numbers the combinations of table and aggregate type, so that an event in memory needs only four bytes for both.
 //!
-//! `pgoutbox verify` uses these *groups* to suggest `resend` commands that select few unaffected events.
+//! `pgoutbox verify` uses these *groups* to suggest `resend` commands that cover the missing events, and as few others as possible.
 
 use std::collections::HashMap;
 
@@ -57,7 +57,8 @@ impl EventGroups {
 /// Returns the event's aggregate type, if `resend --aggregate-type` with this text is sure to select the event.
 fn selectable_aggregate_type(event: &OutboxEvent) -> Option<String> {
     let RoleSource::Column(index) = event.shape.role(Role::AggregateType) else { return None };
-    // `resend` compares the column's cast to text, which for types such as `char(n)` differs from its output.
+    // `resend` compares its argument with `column::text`. For some built-in types, such as `char(n)`, that differs from the event's
+    // text, so only `text`, `varchar` and user-defined types such as enums are accepted.
     let type_oid = event.shape.columns.get(*index)?.type_oid;
     if ![types::TEXT, types::VARCHAR].contains(&type_oid) && type_oid < FIRST_USER_TYPE_OID {
         return None;

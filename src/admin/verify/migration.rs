@@ -116,6 +116,8 @@ impl Migration<'_> {
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
         // These are the topics to which a sample of the outbox rows is routed.
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
+        // `configured` has the cluster's topics that those rows or a route's template can produce. `others` has the rest, sorted with the
+        // most similar names first.
         let (configured, others) = cluster.split_topics(&topics_of_rows);
         self.compare_topics(cluster, configured).await?;
         if cluster.has_route_to_any_topic()
@@ -169,8 +171,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Returns the topics among `others` that hold the record of an outbox row. `others` must be sorted with the likeliest
-    /// first. A topic whose records have event IDs but no rows is only reported as a possible match.
+    /// Returns the topics among `others` that hold the record of an outbox row. Only the first [`SEARCHED_TOPICS`] are
+    /// searched. A topic whose records have event IDs but no rows is only reported as a possible match.
     async fn search_other_topics(
         &mut self,
         cluster: &Cluster<'_>,

@@ -2,6 +2,9 @@
 //!
 //! Each partition gets a *partition index* that is unique across all topics and sinks, so that an event in memory can
 //! refer to its sink, topic and partition with one number.
+//!
+//! A partition's *deletion cutoff*, `deleted_until_ms`, is the time up to which Kafka's retention may have deleted records. An event from
+//! before the cutoff is not reported as missing. The cutoff is `None` if no record of the compared period was deleted.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use std::sync::Arc;
 use super::compared::PartitionRetention;
 use crate::sink::kafka::log::{PartitionSpan, TopicLogs};
 
-/// The deletion cutoff of a partition that has lost records, until its oldest remaining record has been read.
+/// The provisional cutoff of a partition that has lost records. The timestamp of its oldest remaining record replaces it.
 const ALL_MAY_BE_DELETED: i64 = i64::MAX;
 
 /// A topic of one sink.

@@ -8,7 +8,8 @@
 //! the number of either.
 //!
 //! A [`Comparison`] is one run of the command. Its `groups` give each event's table, and its `logs` read each sink's topics.
-//! [`Evidence`] is what is known about an absent event: `Explained` clears it, and the other values say why it is missing.
+//! [`Evidence`] is what is known about an absent event: with `Explained`, it is not reported as missing. The other values
+//! give the likely reason why it is missing.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -66,7 +67,9 @@ impl Comparison<'_> {
         on_progress: &mut dyn FnMut(&str, f64),
     ) -> Result<(), Failure> {
         let groups = &self.groups;
+        // The events without a record get the indexes `0..absent_count`, sorted by table and creation time.
         let absent_count = self.events.move_absent_to_front(|event| groups.table(event.group));
+        // `clusters` determines which configured Kafka sink, if any, can read the cluster that a receipt names.
         let clusters = ConnectedClusters::new(self.config, &self.logs);
         for start in (0..absent_count).step_by(BATCH_EVENTS) {
             #[expect(clippy::cast_precision_loss, reason = "only shown")]
@@ -121,14 +124,14 @@ impl Comparison<'_> {
 
         // A table that was renamed or recreated has receipts under several names or OIDs, its receipt sources.
         for source in &table.receipt_sources {
-            // This is the cursor for the next page: the last batch that was read.
+            // Each row of `pgoutbox.receipts` stores a batch of receipts. `after` is the position of the last row that was read.
             let mut after = None;
             loop {
                 let page = source.read_batches(self.session, filter, after).await?;
                 let Some((last, _)) = page.last() else { break };
                 after = Some(*last);
 
-                // Receipts are stored in batches. Decode only those that contain a wanted key.
+                // Decode only the stored batches that contain a wanted key.
                 let useful =
                     page.iter().filter(|(_, batch)| ReceiptKey::unpack(&batch.keys).any(is_wanted));
                 for receipt in useful.flat_map(|(_, batch)| batch.receipts()) {
@@ -138,6 +141,7 @@ impl Comparison<'_> {
                         else {
                             continue;
                         };
+                        // The creation times must agree too, because an ID can be reused.
                         if !event.receipt.matches(receipt.key) {
                             continue;
                         }
@@ -191,6 +195,7 @@ impl Comparison<'_> {
                         expected.entry(topic).or_default().push(record);
                         continue;
                     }
+                    // Without an offset, the record cannot be looked up.
                     _ => self.judge_record(receipt, RecordState::Unreadable),
                 },
             };
@@ -220,6 +225,7 @@ impl Comparison<'_> {
     /// Judges an event by what the topic has at the offset in its receipt.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
         let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
+        // If the receipt may come from another Kafka cluster than the one that was read, an absent record does not prove a loss.
         let is_cluster_uncertain = matches!(
             receipt.whereabouts,
             Whereabouts::Kafka { cluster: ClusterMatch::Uncertain, .. }
@@ -246,11 +252,12 @@ impl Comparison<'_> {
         if is_resent(record) {
             return false;
         }
-        // The record has the topic and key of the current route, so the comparison has already read it. It was matched
-        // with a row of another table that has the same ID and key.
+        // An identity is a hash of the sink, topic, key and ID. If the record has this event's identity, the comparison has already read
+        // it. As the event is still absent, the record must have been matched with another table's row that has the same ID and key.
         if record_identity(topic, record) == self.events.get(index).map(|event| event.identity) {
             return false;
         }
+        // The report calls a record without a row *unknown*.
         if self.was_counted_as_unknown(topic, record) {
             self.report.retract_unknown(topic, record);
         }

@@ -61,8 +61,9 @@ pub(super) async fn check_records(
         return Ok(());
     }
 
-    // Get each partition's whole range of offsets, without a start time. An offset outside it needs no read.
-    let retained = logs.spans(&topic.name, None).await?;
+    // Get the range of offsets that each partition still has. An expected offset outside that range can be judged without a read.
+    let since_ms = None;
+    let retained = logs.spans(&topic.name, since_ms).await?;
     let mut pending = RecordsByOffset::new();
     for record in expected {
         let RecordOffset { partition, offset } = record.location;
@@ -82,11 +83,12 @@ pub(super) async fn check_records(
     }
 
     let read = read_pending(logs, topic, headers, &mut pending, &mut on_result).await;
+    // No record was read for the entries that are still pending. Only compaction explains such a hole within the retained range.
     let state_of_rest = match read {
         Ok(()) if pending.is_empty() => return Ok(()),
         Ok(()) if is_compacted(config, topic).await? => RecordState::Removed,
         Ok(()) => RecordState::Lost,
-        // The ACLs of a topic that no route uses any more may have been revoked.
+        // `Fixable` failures include denied access, which is to be expected for a topic that no route uses any more.
         Err(failure) if failure.class() == FailureClass::Fixable => RecordState::Unreadable,
         Err(failure) => return Err(failure),
     };
@@ -128,6 +130,7 @@ async fn read_pending(
 fn covering_spans(pending: &RecordsByOffset) -> Vec<PartitionSpan> {
     let mut spans = HashMap::new();
     for &(partition, offset) in pending.keys() {
+        // `end` is exclusive. `is_truncated` only reports that retention has deleted earlier records, and does not affect a read.
         let single =
             PartitionSpan { partition, start: offset, end: offset + 1, is_truncated: false };
         let span = spans.entry(partition).or_insert(single);

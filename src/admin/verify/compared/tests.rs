@@ -4,6 +4,7 @@
 //! Events that do not fit in memory are compared in several passes, each for some of the keys.
 //!
 //! `match_record` takes a record's identity, its partition and offset, its timestamp in milliseconds, and whether it was resent.
+//! The verdict `Stale` means that the key's last record repeats this event, although the key has a newer one.
 
 use super::*;
 
@@ -80,6 +81,7 @@ fn an_event_delivered_after_a_later_one_is_out_of_order() {
 #[test]
 fn records_in_commit_order_are_accepted_despite_another_insert_order() {
     let mut events = events(3);
+    // Event 3 commits before event 2. A record's timestamp is its commit time, which therefore grows with the offset.
     for (offset, n) in [(0, 1), (1, 3), (2, 2)] {
         let commit_time_ms = offset * 1000;
         events.match_record(identity_of("k", n), (PARTITION, offset), commit_time_ms, NOT_RESENT);
@@ -108,6 +110,7 @@ fn a_resend_repairs_a_key_only_if_it_ends_with_the_newest_event() {
             assert_eq!(matched, if n == 1 { RecordMatch::First } else { RecordMatch::Duplicate });
         }
 
+        // If the resend stops at event 2, that event still follows event 3, and is also the key's last record.
         let expected = [(2, Verdict::OutOfOrder), (2, Verdict::Stale)];
         let expected = if last_resent == 2 { &expected[..] } else { &[] };
         assert_eq!(deviations(&mut events, NOTHING_REMOVED), expected);
@@ -127,6 +130,7 @@ fn a_record_without_an_event_is_unknown() {
 fn events_that_topic_retention_may_have_deleted_are_not_missing() {
     let mut events = events(4);
     match_records(&mut events, &[3]);
+    // Kafka may have deleted the records up to second 2, which are those of events 1 and 2.
     let retention = PartitionRetention { deleted_until_ms: Some(2000), ..NOTHING_REMOVED };
     let expected = [(1, Verdict::Deleted), (2, Verdict::Deleted), (4, Verdict::Missing)];
     assert_eq!(deviations(&mut events, retention), expected);
@@ -181,6 +185,7 @@ fn events_that_exceed_the_memory_limit_are_compared_in_several_passes() {
         events.finish_adding();
         for (key_index, key) in (0..).zip(&keys) {
             for n in [1, 2, 3, 5] {
+                // Each key gets its own range of ten offsets.
                 let offset = key_index * 10 + n;
                 events.match_record(identity_of(key, n), (PARTITION, offset), n * 1000, NOT_RESENT);
             }
@@ -204,8 +209,8 @@ fn events_that_exceed_the_memory_limit_are_compared_in_several_passes() {
 #[test]
 fn adding_fails_if_a_single_key_exceeds_the_memory_limit() {
     let mut events = ComparedEvents::new(3);
-    // Four events of one key exceed the limit of three, so `add` must eventually fail and end the loop. Until then,
-    // each pass defers the key, so it has no events and another pass follows.
+    // Four events of one key exceed the limit of three. When memory is full, `add` defers half of the key hashes to a later pass. If
+    // `k` is among them, the pass ends without events and the loop repeats. Once no further split is possible, `add` returns `false`.
     while (1..=4).all(|n| events.add(event("k", n))) {
         let needs_another_pass =
             events.finish_pass(&[NOTHING_REMOVED], |event, _| panic!("{event:?}"));

@@ -4,7 +4,7 @@
 use crate::admin::verify::encoding::{json_members, strip_json_encoding, with_json_spacing};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Value, time_micros, types};
 
-/// A shorter column value would occur in a topic name by chance.
+/// The minimum length of a column value that is looked for in a topic name. A shorter value could occur there by chance.
 const MIN_TOPIC_PART_BYTES: usize = 2;
 
 /// Returns the name of the first column whose value a Kafka Connect converter could have encoded as `bytes`.
@@ -38,6 +38,7 @@ pub(super) fn topic_template(row: &OutboxEvent, topic: &str) -> String {
             continue;
         }
         let text = String::from_utf8_lossy(text);
+        // Each pair is a template filter, as in `${type|lower}`, and the text that it would produce.
         let forms = [
             ("", text.to_string()),
             ("|lower", text.to_lowercase()),
@@ -60,7 +61,7 @@ pub(super) fn topic_template(row: &OutboxEvent, topic: &str) -> String {
 /// member `payload` holds the row's payload, and whose other members each come from a column.
 pub(super) fn envelope_setting(row: &OutboxEvent, value: &[u8]) -> Option<String> {
     let mut members: Vec<_> = json_members(value)?.into_iter().collect();
-    // Each member borrows from `value`, so addresses give the original order.
+    // `json_members` sorts by name. Each member's JSON is a slice of `value`, so sorting by address restores the document's order.
     members.sort_by_key(|(_, json)| json.get().as_ptr());
     let (first_name, payload) = members.first()?;
     if first_name != "payload"

@@ -16,7 +16,9 @@ pub(super) enum SettingChange {
     KeepNulls(bool),
     /// Whether an expanded payload keeps its empty arrays.
     KeepEmptyArrays(bool),
+    /// How dates and times are encoded, like Debezium's `time.precision.mode`.
     Times(TimePrecision),
+    /// How `numeric` values are encoded, like Debezium's `decimal.handling.mode`.
     Decimals(Decimals),
     /// Whether an empty payload is sent as a tombstone.
     Tombstones(bool),
@@ -49,6 +51,7 @@ pub(super) fn key_fixes() -> Vec<ChangeSet> {
 
 /// Returns the candidate fixes for a header that differs.
 pub(super) fn header_fixes() -> Vec<ChangeSet> {
+    // `Simple` is Kafka Connect's `SimpleHeaderConverter`, its default for headers.
     let converters = [Converter::Simple].into_iter().chain(CONVERTERS);
     converters.map(SettingChange::HeaderConverter).chain(TYPE_MODES).map(|it| vec![it]).collect()
 }

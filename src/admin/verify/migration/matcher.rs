@@ -2,6 +2,9 @@
 //!
 //! This module compares the destinations, and [`RecordPair`] compares the content. *Theirs* is what Debezium sent, and
 //! *ours* is what pgoutbox would send. If a record's row was deleted, a made-up *stand-in row* is routed instead.
+//!
+//! A table does not record its rows' transactions, so rows are routed with `Transaction::default()`. The router identifies a sink or a
+//! route by its index in the configuration, which is the `.0` of its `sink` and `route` fields.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -92,7 +95,8 @@ impl<'a> Matcher<'a> {
                 unresolved.map(|(id, _)| id).filter(|id| can_hold_id(table, id)).cloned().collect();
             let on_row = |id: &str, row: &OutboxEvent| {
                 for (sampled, best) in by_id.get_mut(id).into_iter().flatten() {
-                    if id.len() >= MIN_UNIQUE_ID_BYTES || self.is_row_of(*sampled, row) {
+                    let is_id_unique = id.len() >= MIN_UNIQUE_ID_BYTES;
+                    if is_id_unique || self.is_row_of(*sampled, row) {
                         let outcome = self.compare_with_row(*sampled, row);
                         let difference_count = outcome.differences.len();
                         if best
@@ -110,6 +114,7 @@ impl<'a> Matcher<'a> {
         // Compare the remaining records with stand-in rows, and restore the order of `records`.
         let mut outcomes = BTreeMap::new();
         for (id, entries) in by_id {
+            // The report prints IDs, so it must not get a header value that fits no table's ID column and could be any data.
             let is_valid_id = tables.all.iter().any(|table| can_hold_id(table, &id));
             for (sampled, best) in entries {
                 let outcome = best.unwrap_or_else(|| self.compare_without_row(sampled, &id));
@@ -124,8 +129,8 @@ impl<'a> Matcher<'a> {
             .collect())
     }
 
-    /// Returns whether the record plausibly came from `row`. A short ID, such as a serial number, can match by chance, so
-    /// the value must match too. In a configured topic, it is enough that the key matches or that there is only one table.
+    /// Returns whether the record plausibly came from `row`, which has its ID. A short ID, such as a serial number, can match by chance,
+    /// so the value must match too. If the topic fits a route, it is enough that the key matches or that there is only one table.
     fn is_row_of(
         &self,
         SampledRecord { cluster, topic, record }: SampledRecord<'_>,

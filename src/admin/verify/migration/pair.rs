@@ -3,7 +3,8 @@
 //!
 //! *Theirs* is the record that Debezium wrote, and *ours* is the one that pgoutbox would send. If the row was deleted,
 //! ours comes from a made-up *stand-in row*, so only encodings and header names can be compared. An *envelope* is a JSON
-//! value that holds the payload in a `payload` member, beside other columns.
+//! value that holds the payload in a `payload` member, beside other columns. A route builds an envelope if it has the setting
+//! `value`, which is `route.message.value` here.
 
 use std::collections::BTreeSet;
 
@@ -71,12 +72,12 @@ impl<'p> RecordPair<'p, '_> {
         let rerouted =
             self.routers.route(self.route_index, no_changes, &self.ours.event, &other_transaction);
         for part in [Part::Key].into_iter().chain(headers).chain([Part::Value]) {
+            let depends_on_transaction = rerouted
+                .as_ref()
+                .is_some_and(|rerouted| part.bytes_in(rerouted) != part.bytes_in(self.ours));
             if let Some(difference) = self.header_count_difference(part) {
                 outcome.differences.push(difference);
-            } else if rerouted
-                .as_ref()
-                .is_some_and(|rerouted| part.bytes_in(rerouted) != part.bytes_in(self.ours))
-            {
+            } else if depends_on_transaction {
                 let name = part.name();
                 outcome.unverified.push(format!(
                     "{name} depends on the transaction, which the table does not record"
@@ -159,6 +160,8 @@ impl<'p> RecordPair<'p, '_> {
     /// Returns a difference if `part` depends on an Avro schema, and the two records have different schema IDs.
     fn schema_id_difference(&self, part: Part<'_>) -> Option<Difference> {
         self.route.avro.iter().find_map(|avro| {
+            // Each `avro` describes the route's key or its value. The schema ID either precedes the data or is in a header, and
+            // `framing.split` extracts it from the configured place.
             let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
             let data = if avro.part == RecordPart::Key { Part::Key } else { Part::Value };
             let header = Part::Header(&schema_id_header);
@@ -183,7 +186,7 @@ impl<'p> RecordPair<'p, '_> {
         let theirs = self.their_bytes(part);
         let ours = part.bytes_in(event);
         match (part, theirs, ours) {
-            // Debezium starts a span of its own within the trace.
+            // Debezium starts a span of its own within the trace, so the span IDs differ and are not compared.
             (Part::Header("traceparent"), Some(theirs), Some(ours)) if self.has_row => {
                 theirs.get(..TRACE_PREFIX_BYTES).unwrap_or(theirs)
                     == ours.get(..TRACE_PREFIX_BYTES).unwrap_or(ours)
@@ -198,7 +201,7 @@ impl<'p> RecordPair<'p, '_> {
                 stand_in::has_same_value_encoding(theirs, ours, is_envelope)
             }
             (_, Some(theirs), Some(ours)) => stand_in::has_same_encoding(theirs, ours),
-            // The deleted row may have had a NULL.
+            // One side is null. That proves no difference, because it is unknown which columns of the deleted row were NULL.
             _ => true,
         }
     }
@@ -237,6 +240,7 @@ impl<'p> RecordPair<'p, '_> {
         // Only a real row can show which column Debezium has sent.
         let value = if self.has_row { self.their_bytes(part) } else { None };
         match part {
+            // Debezium's value starts with a schema registry ID, which the setting `schema` adds.
             Part::Value if WireFormat::detect(self.their_bytes(part)) == WireFormat::Registry => {
                 (self.setting_path("schema"), None)
             }
@@ -276,9 +280,11 @@ impl<'p> RecordPair<'p, '_> {
             (true, Some(partition)) => partition,
             // Records without a key have no fixed partition.
             (true, None) if their_key.is_none() => return None,
+            // pgoutbox hashes the event ID if there is no key.
             (true, None) => partition_of_key(self.ours.key.as_ref().unwrap_or(&self.ours.id)),
             // The partition column of a stand-in row is made up.
             (false, Some(_)) => return None,
+            // A stand-in row's key is made up too, so check where pgoutbox would send Debezium's key.
             (false, None) => their_key_partition?,
         };
         if ours == *partition {
@@ -317,8 +323,8 @@ impl<'p> RecordPair<'p, '_> {
     /// Returns the YAML value that would reproduce Debezium's `part`: a column's template, or `null` for no key.
     fn suggest_template(&self, part: Part<'_>) -> Option<String> {
         match self.their_bytes(part) {
-            // Suggest `key: null` unless our key is empty. An empty key comes from this row's value, so Debezium may
-            // still send keys for other rows.
+            // Debezium sent no key, so suggest `key: null`. If our key is empty, however, Debezium may have omitted the key only because
+            // this row's key column is empty, and nothing is suggested.
             None if part == Part::Key && self.ours.key.as_deref() != Some(b"") => {
                 Some("null".to_owned())
             }

@@ -8,13 +8,13 @@ use serde::Serialize;
 use crate::admin::verify::report::MAX_EXAMPLES;
 use crate::sink::kafka::log::WholeRecord;
 
-/// The prefix of the headers that describe the connector's task.
+/// The prefix of the headers with which Debezium identifies the Kafka Connect connector and task that wrote a record.
 pub(super) const DEBEZIUM_CONTEXT_PREFIX: &str = "__debezium.context.";
 
-/// The maximum number of distinct differences in the report. Their texts contain names from the records, so there can
-/// be any number of them.
+/// The maximum number of distinct differences in the report. Their messages quote topic and header names, so without a limit,
+/// every record could add another one.
 const MAX_GROUPS: usize = 100;
-/// The maximum number of skipped checks in the report, whose texts also contain such names.
+/// The maximum number of skipped checks that are listed in `unverified`. Their messages quote topic and header names too.
 const MAX_NOTES: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -83,6 +83,7 @@ pub(super) struct Outcome {
     pub(super) has_row: bool,
     /// The index of the route that the record was compared with.
     pub(super) route: Option<usize>,
+    /// The topic to which the configuration would send the record, if it is known.
     pub(super) expected_topic: Option<String>,
     pub(super) differences: Vec<Difference>,
     /// The reasons why some checks were skipped.

@@ -27,8 +27,8 @@ impl<'a> Routers<'a> {
         Self { config, cache: HashMap::new() }
     }
 
-    /// Returns the record that the route builds for `row` after `changes`. The record's topic is meaningless. Returns
-    /// `None` if the changes are invalid or the route cannot deliver the row.
+    /// Returns the record that the route builds for `row` after `changes`. Its topic is a fixed dummy name, and must not be compared.
+    /// Returns `None` if the changes are invalid or the route cannot deliver the row.
     pub(super) fn route(
         &mut self,
         route_index: usize,
@@ -64,6 +64,7 @@ fn single_route_router(
     route.matches.clear();
     if let TargetConfig::Topic { topic, .. } = &mut route.target {
         topic.parts = vec![TemplatePart::Literal("any".to_owned())];
+        // `rename` would rewrite the name with a regular expression.
         topic.rename = None;
     }
 

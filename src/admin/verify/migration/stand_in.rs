@@ -12,7 +12,8 @@ use crate::admin::verify::encoding::{
 use crate::config::{RouteConfig, TemplatePart, TemplateText};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Tuple, Value, types};
 
-/// The date in every date or timestamp column of a stand-in row. Output that starts with it is a time sent as text.
+/// The date in every date or timestamp column of a stand-in row. If our key or header starts with this date, the route must be
+/// sending such a column as text.
 const DAY: &str = "2001-02-03";
 
 /// `pg_type.oid` of `date` and `time`.
@@ -36,7 +37,7 @@ pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>)
             return recovered;
         }
 
-        // The column of `headers_from` must hold a JSON object, whatever its type.
+        // The setting `headers_from` names a column whose members become headers. It must hold a JSON object, whatever its type.
         let holds_headers = route.headers_from.as_ref().is_some_and(is_named_by);
         let type_oid = if holds_headers { types::JSON } else { column.type_oid };
         arbitrary_value(type_oid).into_bytes()
@@ -48,10 +49,11 @@ pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>)
 
 /// Returns whether Debezium's key or header has the same encoding as that of a stand-in row.
 pub(super) fn has_same_encoding(theirs: &[u8], ours: &[u8]) -> bool {
-    // Distinguish only the formats that a converter adds. Any other may come from the column's content.
+    // Only quotes, a schema wrapper and a schema ID reveal the converter. Any other format, such as a JSON object, may just be the
+    // column's content, and counts as plain.
     let kind = |bytes| match WireFormat::detect(Some(bytes)) {
         quoted @ (WireFormat::JsonString | WireFormat::WithSchema { .. }) => quoted,
-        // Random bytes can start like a schema ID, but a registry's IDs are small.
+        // Confluent's format is a zero byte and a four-byte ID. Real IDs are small, so a second zero rules out most random bytes.
         WireFormat::Registry if bytes.starts_with(&[0, 0]) => WireFormat::Registry,
         _ => WireFormat::Plain,
     };
@@ -60,7 +62,7 @@ pub(super) fn has_same_encoding(theirs: &[u8], ours: &[u8]) -> bool {
     let is_number =
         || str::from_utf8(&strip_json_encoding(theirs)).is_ok_and(|it| it.parse::<i64>().is_ok());
     let time_format_differs = strip_json_encoding(ours).starts_with(DAY.as_bytes()) && is_number();
-    // `JsonConverter` writes NULL in the same way for every column type.
+    // A JSON null does not show how Debezium encodes the column's other values, so it is no evidence of a difference.
     let is_null = *strip_json_encoding(theirs) == *b"null";
     match (kind(theirs), kind(ours)) {
         _ if theirs == b"null" => true,
@@ -72,7 +74,7 @@ pub(super) fn has_same_encoding(theirs: &[u8], ours: &[u8]) -> bool {
 /// Returns whether Debezium's value has the same encoding as that of a stand-in row. If the route builds an envelope,
 /// the member names and the encoding of the payload must match too.
 pub(super) fn has_same_value_encoding(theirs: &[u8], ours: &[u8], is_envelope: bool) -> bool {
-    let outline = |bytes| {
+    let outline = |bytes| -> Outline {
         if !is_envelope {
             return None;
         }
@@ -105,6 +107,7 @@ fn is_same_outline(theirs: Outline, ours: Outline) -> bool {
 
 /// Returns the text that the payload column most likely had, or `None` if the record's `value` does not reveal it.
 fn recover_payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<Vec<u8>> {
+    // A route with the setting `value` builds an envelope, so the payload is only one member of the record's value.
     let envelope = if route.message.value.is_some() { json_members(value) } else { None };
     let value = envelope
         .and_then(|envelope| Some(envelope.get("payload")?.get().as_bytes()))
@@ -116,7 +119,8 @@ fn recover_payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<V
         // PostgreSQL prints `jsonb` with a space after each colon and comma.
         types::JSONB => json().map(|json| with_json_spacing(json, b" ")),
         types::JSON => json().map(<[u8]>::to_vec),
-        // Quotes or a schema were stripped, so `JsonConverter` wrote base64. Arbitrary bytes give that encoding too.
+        // The value had quotes or a schema, so `JsonConverter` wrote the bytes as base64. They need not be decoded, because the caller's
+        // arbitrary bytes will have the same encoding.
         types::BYTEA if content.len() != value.len() => None,
         types::BYTEA => {
             let nibbles = value.iter().flat_map(|byte| [byte >> 4, byte & 0x0F]);

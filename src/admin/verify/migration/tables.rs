@@ -22,7 +22,7 @@ const PAGE_BYTES: usize = 4 << 20;
 /// The number of rows per table that are read to learn which topics its events go to.
 const SAMPLED_ROWS: usize = 1000;
 
-/// A longer header value is not accepted as an event ID, so that it is never printed.
+/// The maximum length of an event ID. The report prints IDs, and a longer `id` header may hold other data that must not be printed.
 const MAX_ID_BYTES: usize = 255;
 
 /// A page can select an extra SQL expression that identifies each row, which this module does not need.
@@ -81,8 +81,9 @@ impl<'a> OutboxTables<'a> {
     ) -> Result<(), Failure> {
         let column = escape_identifier(&table.id_column);
         while !ids.is_empty() {
-            // The page's sort key, `row.place`, is the 1-based position of the row's ID in `ids`, or 0 if its text differs.
-            // Both sides are trimmed, because a header may hold a `char(n)` with or without its padding.
+            // Sort the rows by the 1-based position of their ID in `ids`, which the page returns as `row.place`. The position is 0 if the
+            // ID is equal in SQL but spelled differently, as an uppercase UUID is, and such a row is ignored.
+            // `concat` converts the ID to text. Both sides are trimmed, because a header may hold a `char(n)` with or without its padding.
             let trimmed = text_array(ids.iter().map(|id| id.trim_end_matches(' ')));
             let position_in_ids =
                 format!("coalesce(array_position({trimmed}, rtrim(concat({column}))), 0)");
@@ -118,9 +119,10 @@ impl<'a> OutboxTables<'a> {
     ) -> Result<RowPage, Failure> {
         let limits =
             PageLimits { rows: max_rows, bytes: PAGE_BYTES, max_event_bytes: self.max_event_size };
-        let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
+        let lock_timeout = Duration::from_secs(10);
+        let statement_limits = Limits::PAGE.with_lock(lock_timeout);
         let query = PageQuery { statement_limits, ..PageQuery::new(query) };
-        // Nothing is stored, so the query need not check for a restart of the server.
+        // A page query can check that the server has not restarted since an earlier read. Only a reader that stores progress needs that.
         let expected_server_run = None;
         query.read(self.session, table, expected_server_run, limits).await
     }

@@ -49,7 +49,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Returns whether a route could produce any topic name, so that only rows identify its topics.
+    /// Returns whether a route's topic has no constant parts, as in `${type}`. Its topics cannot be recognized by their names.
     pub(super) fn has_route_to_any_topic(&self) -> bool {
         self.routes().any(|(_, template)| constant_parts(template).is_empty())
     }
@@ -78,7 +78,7 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .partition(|name| topics_of_rows.contains(name) || self.is_configured_topic(name));
 
-        // `outbox.event.` is the default topic prefix of Debezium's EventRouter.
+        // The expected names are each template without its placeholders, the rows' topics, and Debezium's default topic prefix.
         let stems = self.routes().map(|(_, template)| constant_parts(template).concat());
         let expected_names =
             stems.chain(topics_of_rows.iter().cloned()).chain(["outbox.event.".to_owned()]);
@@ -96,6 +96,7 @@ impl<'a> Cluster<'a> {
 
 /// Returns whether the template could give `topic` for some row.
 pub(super) fn can_produce_topic(template: &TemplateText, topic: &str) -> bool {
+    // A template without placeholders gives only one name.
     if let Some(name) = template.literal() {
         return name == topic;
     }
@@ -150,7 +151,7 @@ mod tests {
             ("{regex: '(.*)', replace: 'shop.$1'}", "bank.Order", false),
         ] {
             let text = format!("source: {{postgres: {{url: x}}}}\nroutes: [{{topic: {template}}}]");
-            let config = Config::parse(&text, None, &|_| None).unwrap();
+            let config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
             let TargetConfig::Topic { topic: parsed, .. } = &config.routes[0].target else {
                 panic!()
             };
