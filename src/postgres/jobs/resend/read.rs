@@ -37,20 +37,24 @@ impl ResendTable {
         let qualified_ids = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
         let id = escape_identifier(&table.id_column);
         let position = format!("array_position({qualified_ids}, concat({key}, ':', {id}))");
+        // `select_rows_sql` selects the table's columns and two more values: a sort key, and an arbitrary text. The polling code
+        // names these `place` and `identity`. Here, they carry the position in `wanted` and the place within the key.
+        let place_as_text = format!("{place}::text");
         let sql = format!(
             "{} WHERE {} AND {position} IS NOT NULL",
-            select_rows_sql(table, &position, Some(&format!("{place}::text"))),
+            select_rows_sql(table, &position, Some(&place_as_text)),
             table.id_in_sql(&ids)
         );
         let limits =
             PageLimits { rows: ids.len(), bytes: MAX_PAGE_BYTES, max_event_bytes: max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
-        // `None` omits the check for a server restart.
+        let no_server_restart_check = None;
         let page = PageQuery { statement_limits, ..PageQuery::new(sql) }
-            .read(session, table, None, limits)
+            .read(session, table, no_server_restart_check, limits)
             .await?;
 
-        // Positions are counted from 1, so the position at which the page was cut off is the number of rows that it covers.
+        // If the page has reached its byte limit, `cut_at` is the position of its last row. Positions are counted from 1, so that is
+        // also the number of wanted rows that the page covers.
         let count =
             page.cut_at().map_or(ids.len(), |position| usize::try_from(position).unwrap_or(1));
         let mut found = HashMap::<_, Vec<ReadRow>>::new();
@@ -60,10 +64,11 @@ impl ResendTable {
             are_stored(session, slot, &table.name, &events).await?
         };
         for (row, is_stored) in page.rows.into_iter().zip(stored) {
-            // The page query returns its sort key, here the position in `wanted`, as `row.place`. Its extra text column, here
-            // the place within the key, is `row.identity`.
-            let listed = usize::try_from(row.place - 1).ok().and_then(|index| wanted.get(index));
-            let place = row.identity.as_ref().and_then(|text| text.parse::<i64>().ok());
+            let position_in_wanted = row.place;
+            let place_within_key = row.identity.as_ref();
+            let listed =
+                usize::try_from(position_in_wanted - 1).ok().and_then(|index| wanted.get(index));
+            let place = place_within_key.and_then(|text| text.parse::<i64>().ok());
             let (Some(listed), Some(place)) = (listed, place) else {
                 return Err(Failure::definite("reading events to resend: unexpected query result"));
             };
@@ -75,8 +80,9 @@ impl ResendTable {
             });
         }
 
-        // Several rows of a key can share an ID. The one at the listed place is used, or else the newest. The last candidate
-        // is never removed, so that an ID that is wanted again does not appear deleted.
+        // Several rows of a key can share an ID. The one at the listed place is used, or else the newest. A row that matches by place
+        // is removed, so that the next entry with this ID gets another row. The last candidate always stays, because a further entry
+        // with this ID would otherwise find no row and be reported as deleted.
         let take_match = |row: &ResendRow| {
             let candidates = found.get_mut(&(row.key, row.id.clone()))?;
             match candidates.iter().position(|it| it.place == row.place) {

@@ -28,11 +28,12 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
             }
             // The target `Nowhere` is that of a route with `drop: true`, whose sink does not matter.
             if !matches!(route.target, TargetConfig::Nowhere)
-                && let Some((_, sink)) = config.sinks.get(route.sink)
+                && let Some((_name, sink)) = config.sinks.get(route.sink)
             {
                 add(&address(sink));
             }
-            for (template, _) in route.target.templates() {
+            // These are the templates of the destination and the message key. Their encoding is the same in every release.
+            for (template, _is_destination) in route.target.templates() {
                 add(&template.stable_encoding());
             }
             // Only the first four bytes of the digest are kept.

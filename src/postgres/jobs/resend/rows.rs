@@ -57,6 +57,7 @@ pub struct ResendTable {
     pub has_time: bool,
     /// Whether only the matching rows are resent (`--only`), without the later rows of their keys.
     only: bool,
+    /// The *parts* of the ordering key, each of which is a column or a member of a JSON column.
     key_columns: KeyColumns,
     /// The SQL expression for the hash of a row's ordering key. A row without an ordering key has a hash of its own.
     pub key: String,
@@ -122,6 +123,7 @@ impl ResendTable {
         {
             let mut filter = job.filter.clone();
             let Self { table, are_events, key_columns, .. } = renamed.clone();
+            // The filter can name a table in `table`, and in each of the individually selected `rows`.
             let tables_of_rows = filter.rows.iter_mut().flatten().map(|row| &mut row.table);
             for name in tables_of_rows.chain(&mut filter.table) {
                 // The filter can name a table with or without its schema.
@@ -132,7 +134,8 @@ impl ResendTable {
             *renamed = Self::new(table, are_events, key_columns, &filter, job.only);
         }
 
-        // The second part of `started` is the last key that may have been sent, or `i64::MIN` if there is none yet.
+        // A table that the job has begun to send must still have the columns that the filter uses. `started` holds a table's name and
+        // the hash of the last key that may have been sent, which is `i64::MIN` if there is none yet.
         let has_begun_table = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
         if has_begun_table
             && let Some(layout) = job.current_layout()
@@ -176,6 +179,7 @@ impl ResendTable {
             layout: self.layout(),
             // These hashes of the routes' settings let the job notice a change of destination or message key.
             routes: route_hashes(config, &self.table.name),
+            // The two conditions are equal if the operator's filter adds no restriction.
             has_all_rows: self.condition == self.are_events,
         }
     }
@@ -265,7 +269,8 @@ impl ResendTable {
         Ok(found.into_iter().map(|found| self.resend_key(router, found)).collect())
     }
 
-    /// Adds the hash by which the core identifies a key. It routes a sample event that has only the key's values.
+    /// Converts a key from the query, and adds the hash by which the core identifies it, which differs from the hash that SQL computes.
+    /// To get the same hash as the core, it has the router extract the key from a stand-in event that has only the key's values.
     fn resend_key(
         &self,
         router: &mut Router,
@@ -298,7 +303,8 @@ impl ResendTable {
         };
 
         // The query takes each key's rows from its first selected place on. The rows of one transaction share a place if that
-        // is their creation time. `WITH TIES` keeps them together, and `tie` sorts them.
+        // is their creation time. `WITH TIES` keeps them together, and `tie` sorts them by a numeric ID,
+        // or else by their inserting statement and physical location.
         let sql = format!(
             "SELECT key, place, id
              FROM (SELECT its.key, its.place, its.id, its.tie

@@ -64,7 +64,8 @@ impl IncompleteStatus {
         };
 
         let dismiss = format!("`{RESEND} --dismiss --reason WHY`");
-        // Another resend can remove a repairable cause. `Rerouted` means that the routes changed during the resend.
+        // Another resend can deliver the missing events, with two exceptions: the routes changed during the resend (`Rerouted`), or
+        // the row of the key's newest event was deleted.
         let fix = if self.0.iter().any(|it| it.cause.is_repairable()) {
             format!("fix the cause, then `{RESEND} --incomplete`")
         } else if self.0.iter().any(|it| it.cause == IncompleteCause::Rerouted) {

@@ -1,7 +1,7 @@
 //! Keeps a resend from reading a table before queries see the events that the slot has already streamed.
 //!
 //! A slot sends a transaction as soon as its commit is flushed, but queries see it only after a synchronous standby has
-//! confirmed it. A resend that missed such an event would leave its key on an older one.
+//! confirmed it. A resend that missed such an event would send only the key's older events, so consumers would get an old one last.
 
 use std::time::Duration;
 
@@ -35,9 +35,9 @@ WHERE own.locktype = 'transactionid' AND own.mode = 'ExclusiveLock'
 
 /// The transactions that may have written to the table with this OID, and may be waiting for a synchronous standby.
 ///
-/// The relay remembers only the latest transactions of its current session, but a commit can wait for longer than that. No
-/// unprivileged query tells such a commit from an open transaction, so this returns both. It returns none if the server has no
-/// synchronous standbys.
+/// The core gives a resend the IDs of the transactions that were streamed most recently in this session. That is not enough, because
+/// an older commit can still be waiting. Without privileges, a query cannot distinguish a waiting commit from an open transaction, so
+/// this returns both kinds. It returns nothing if the server has no synchronous standbys.
 pub(super) async fn possibly_waiting_writers(
     session: &SqlSession,
     table: u32,

@@ -47,8 +47,8 @@ pub async fn start(
     let config = config.clone();
     let (sender, reports) = mpsc::channel(MAX_REPORTS);
     Ok(Resender::spawn(|orders, wake| {
-        // The core must know the incomplete keys from the start, because the session's first acknowledgement can already
-        // complete one. No reply is needed.
+        // An incomplete key becomes complete when its destination acknowledges a new event. The core must therefore know these keys
+        // before the session's first acknowledgement. This request watches no other key, and its reply is discarded.
         let watch = WatchRequest {
             keys: Vec::new(),
             incomplete: machine.incomplete_keys(),
@@ -160,7 +160,8 @@ impl ResendWorker {
             }
             ResendStep::ListRows { oid, keys, mut xids, awaits_backlog } => {
                 let session = session.get().await?;
-                // The slot can stream a commit before queries see it, while the commit waits for a synchronous standby.
+                // The slot can stream a commit before queries see it, while the commit waits for a synchronous standby. The listing must
+                // not miss such rows, so it waits for the recently streamed transactions (`xids`) and for the table's current writers.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
                 // `has_all_rows` is `false` if the list was cut off at its size limit.
@@ -186,10 +187,9 @@ impl ResendWorker {
                 let stored = resend_job::read(session.get().await?, &holder.slot).await?;
                 // The time of its request identifies a job.
                 let open = stored.filter(|it| it.is_open() && it.asked_at == job.asked_at);
-                machine.on_saved(
-                    JobState::from_canceled_flag(open.map(|it| it.is_canceled)),
-                    Instant::now(),
-                );
+                // This is `None` if the job has ended or was replaced.
+                let is_canceled = open.map(|it| it.is_canceled);
+                machine.on_saved(JobState::from_canceled_flag(is_canceled), Instant::now());
             }
             ResendStep::Save(job, edits) => {
                 let state = resend_job::save_fenced(

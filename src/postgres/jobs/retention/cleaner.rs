@@ -141,7 +141,7 @@ impl CleanerTask {
             match self.clean(table).await {
                 Ok(None) => {}
                 Ok(Some(report)) => {
-                    // Overdue rows have expired, but may be unprocessed or cannot be deleted.
+                    // A row is overdue if it has expired but remains, for example because it is unprocessed or lacks a receipt.
                     overdue_rows += report.overdue;
                     self.log_report(&name, &report);
                 }
@@ -272,7 +272,8 @@ impl CleanerTask {
             return;
         }
 
-        // `by` describes who or what needs the rows.
+        // `held_back` has one entry for each reason to keep expired rows, and its `by` describes who or what needs them. Rows that are
+        // kept for parked events cause no warning.
         let held: Vec<_> = held_back.iter().filter(|it| it.reason != HoldReason::Parked).collect();
         let by = held.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
         if self.warning_has_changed(table, WarningSubject::Rows, by.clone())

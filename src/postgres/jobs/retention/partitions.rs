@@ -108,7 +108,8 @@ pub struct MissingPartitions {
 impl MissingPartitions {
     /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by day.
     pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
-        // The result is `None` if the table lacks the function that drops its partitions, which only such a table has.
+        // `may_drop_partitions` returns `None` if `init` has not installed the partition functions for this table, which means that
+        // it has not partitioned the table.
         if may_drop_partitions(session, table).await?.is_none() {
             return Ok(None);
         }
@@ -138,7 +139,8 @@ impl MissingPartitions {
 
         let mut created = Vec::new();
         for days in 0..=PARTITION_DAYS_AHEAD {
-            // The typed NULL selects the overload of the function that belongs to this table.
+            // The function creates the missing partitions up to `days` ahead, so each call adds one more day. The typed NULL selects the
+            // overload that belongs to this table.
             let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
             let rows = match session.query_text_rows(&operation, limits, &sql).await {
                 Err(failure) if is_large && failure.error_code() == Some(CANCELED) => {

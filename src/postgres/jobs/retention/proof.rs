@@ -63,9 +63,10 @@ impl ReceiptProof {
         readers: &[TableReader],
         cleaned_oids: &[u32],
     ) -> Result<Self, Failure> {
-        // `None` checks the privileges of the session's own database role.
-        let access = ReceiptAccess::read(session, None).await?;
+        let connected_role = None;
+        let access = ReceiptAccess::read(session, connected_role).await?;
         let expectations = TableReader::expectations(readers);
+        // `progress.horizon` is the ID of the oldest open transaction. A row is "past" it if that or a later transaction wrote the row.
         let progress = Progress::now(session).await?;
         let mut proof = Self {
             may_list: access == ReceiptAccess::Ready,
@@ -74,17 +75,15 @@ impl ReceiptProof {
         };
         if access == ReceiptAccess::Denied {
             // Without access to the receipts, cleaning fails if any row needs one or may be listed as unaccounted.
-            require_unused(
-                session,
-                expectations.iter().any(|it| it.receipts_needed_since.is_some()),
-            )
-            .await?;
+            let rows_need_receipts =
+                expectations.iter().any(|it| it.receipts_needed_since.is_some());
+            require_unused(session, rows_need_receipts).await?;
         }
         if !access.may_read() {
             return Ok(proof);
         }
 
-        // `keep` is the retention period. The current receipt horizon supplies the server's time.
+        // `keep` is the retention period. `current_receipt_horizon` is called only to read the server's clock.
         let keep_micros = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
         let now = receipts::current_receipt_horizon(session).await?.time;
         let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
@@ -100,7 +99,8 @@ impl ReceiptProof {
 
         for mut expected in expectations {
             let audit_store = AuditStore { session, relay: &expected.relay.clone() };
-            // The audit lists a row before its receipt expires, so the list is read last.
+            // Rows created before `expired_before` are not compared, because their receipts may have been deleted. The audit lists the
+            // unaccounted ones among them before it advances that time. Reading the time first and the list second thus misses none.
             expected.exempt_before(audit_store.progress().await?.expired_before);
             let listed = audit_store.list_unaccounted().await?;
             if listed.len() >= MAX_UNACCOUNTED {
@@ -163,8 +163,10 @@ impl ReceiptProof {
         Ok(true)
     }
 
-    /// Returns whether any of `rows` is uncompared. This is checked just before a partition is dropped, because the check
-    /// in `pgoutbox.drop_partition` would miss a new row whose `xid` column has an old value.
+    /// Returns whether any of `rows` is uncompared. This is checked just before a partition is dropped.
+    ///
+    /// The SQL function `pgoutbox.drop_partition` looks for new rows too, but by the transaction ID in the table's `xid` column. It
+    /// would miss a new row that was inserted with an old value there.
     pub(super) async fn has_uncompared(
         &self,
         session: &SqlSession,
@@ -200,8 +202,8 @@ impl ReceiptProof {
     }
 }
 
-/// Returns whether any expired row may need a receipt. This saves a scan while the receipt horizon is younger than the
-/// retention period, provided that retention and the audit use the same time column.
+/// Returns whether any expired row may need a receipt. If receipts are needed only for rows created at or after `expired_at`, none
+/// does, and the scan can be skipped. That reasoning requires that retention and the audit use the same time column.
 fn may_have_expired_rows(
     table: &CleanedTable,
     expected: &Expectation,

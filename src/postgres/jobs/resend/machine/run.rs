@@ -166,11 +166,15 @@ impl JobRun {
                     && !self.range.is_reserved(last.key)
                     && !sabotage::active(Fault::SendUnreserved)
                 {
-                    let events = (self.recent_events + rows.len()).min(self.pacing.rate());
-                    self.range.reserve(batch.last_key_within(last.key, events));
+                    let events_per_second =
+                        (self.recent_events + rows.len()).min(self.pacing.rate());
+                    // The keys from `last.key` through this one have at most that many rows together.
+                    let last_key_to_reserve = batch.last_key_within(last.key, events_per_second);
+                    self.range.reserve(last_key_to_reserve);
                     return self.save_step(incomplete_list);
                 }
 
+                // These are the transactions of the noted live events. The read waits until queries see them.
                 let mut xids = batch.begin_read(&rows);
                 if sabotage::active(Fault::ReadBeforeVisible) {
                     xids.clear();
@@ -185,6 +189,7 @@ impl JobRun {
         let JobPhase::Send(batch) = &mut self.phase else { return };
         batch.advance_cursor(&mut self.range, incomplete_list);
         if !batch.has_failures() && self.failed_queries == 0 {
+            // The wait reason is the failure that is shown to the operator while the job makes no progress.
             self.range.clear_wait_reason();
         }
         if batch.is_over() {
@@ -199,6 +204,7 @@ impl JobRun {
         }
         let is_canceled = range.job().is_canceled;
         let is_complete = matches!(self.phase, JobPhase::FindKeys) && range.table_oid().is_none();
+        // A canceled job gives up after several failed queries. It must know its current table, to record that as incomplete.
         let is_table_unreadable =
             self.failed_queries >= MAX_ATTEMPTS_WHEN_CANCELED && range.has_stored_table();
 
@@ -222,12 +228,13 @@ impl JobRun {
 
     /// Takes the next keys after the cursor, and starts a batch with them. If there are none, the table is finished.
     pub(super) fn on_keys(&mut self, keys: Vec<ResendKey>, incomplete_list: &mut IncompleteList) {
+        // If the cursor is within a key that is not the first of `keys`, that key's remaining rows were deleted, so it is incomplete.
         self.range.pass_key_if_deleted(keys.first().map(|first| first.key), incomplete_list);
         let Some(last) = keys.last() else {
             self.range.finish_table(incomplete_list);
             return;
         };
-        // Earlier releases of pgoutbox did not reserve keys. If one has run this job, it may have begun these keys.
+        // Older versions of pgoutbox send keys without reserving them. If one has run this job, these keys are treated as begun.
         self.range.extend_inherited_range(last.key);
 
         let batch_keys = self.leading_keys_for_batch(keys);
@@ -247,7 +254,8 @@ impl JobRun {
             if self.range.job().is_canceled && !self.range.has_begun(key.key) {
                 break;
             }
-            // Two keys can differ in SQL but be one ordering key to the core. They go into different batches.
+            // `ordering_key` is the hash by which the core identifies a key. Two keys that differ in SQL can share it. They go into
+            // different batches, because a batch assigns the core's reports to its keys by that hash.
             if let Some(ordering_key) = key.ordering_key
                 && !ordering_keys.insert(ordering_key)
             {
@@ -285,6 +293,8 @@ impl JobRun {
         }
     }
 
+    /// Turns the rows that were read, with `None` for a deleted one, into a page for the core. `last_ticket` is the counter that
+    /// numbers the events, so that the core can report each outcome under its number.
     pub(super) fn on_read(
         &mut self,
         rows: Vec<Option<ReadRow>>,
@@ -329,7 +339,8 @@ impl JobRun {
         }
     }
 
-    /// Takes the state that the write found in the database, and returns the job's state after the write.
+    /// Handles a successful save, and returns the job's state after it. `found` is the state that the stored job had before the save,
+    /// which shows whether an operator has canceled it.
     pub(super) fn on_saved(&mut self, found: JobState, now: Instant) -> JobState {
         self.range.on_saved();
         if now >= self.save_at {

@@ -39,13 +39,15 @@ impl ResendTable {
         mut on_group: impl FnMut(&OutboxEvent, u64),
     ) -> Result<ResendTotals, Failure> {
         let operation = format!("counting events in `{}`", self.table.name);
-        // `KeyColumns` only rebuilds the sample events here. Its `sufficient_parts`, which say whether a row has a key, do not matter.
+        // `KeyColumns` normally describes an ordering key. It is used here because it can rebuild a row's columns from the values of
+        // its parts. That does not involve `sufficient_parts`.
         let columns = KeyColumns { parts: self.readable_parts(parts), sufficient_parts: None };
         // If whole JSON documents are read, each row is returned as a group of one. Grouping by the documents would make the
         // server copy all of them to temporary files.
         let reads_documents = parts.iter().any(|part| self.needs_whole_document(part, parts));
         let sql = if reads_documents {
-            self.count_query(&columns.parts, "1")
+            let group_size = "1";
+            self.count_query(&columns.parts, group_size)
         } else {
             self.count_query(&columns.parts, "count(*)") + &group_by(columns.parts.len())
         };
@@ -58,6 +60,7 @@ impl ResendTable {
                     Failure::definite(format!("{operation}: unexpected query result"))
                 })
             };
+            // Column 0 is the size of this group. Columns 1 and 2 are totals for the whole table, which every row repeats.
             let events = number(0)?;
             totals.events += events;
             totals.matches = number(1)?;
@@ -120,7 +123,8 @@ impl ResendTable {
         }
 
         let rows = format!("SELECT {key} AS key, {place} AS place{definitions} FROM {table}");
-        // Without `--only`, each key is resent from its first matching row to its end.
+        // Without `--only`, each key is resent from its first matching row to its end. If the two conditions are equal, the filter
+        // already matches every event, so there are no later rows to add.
         let adds_later_rows = !self.only && condition != are_events;
         let selected = if adds_later_rows {
             format!(

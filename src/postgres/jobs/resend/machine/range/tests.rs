@@ -2,6 +2,9 @@
 //!
 //! A key is *reserved* in the stored job before it is sent. After a restart it counts as *begun*, which means that it may
 //! be partly sent, until the job's cursor *passes* it. `KEY` is the hash of the example key, by which keys are sorted.
+//!
+//! A `JobRange` is a job with its position. `on_tables` gives it the tables as they are now, and `checkpoint` moves its cursor to a row
+//! within a key. An `IncompleteList` collects the keys and tables that the job records as incomplete.
 
 use super::super::completeness::Completeness;
 use super::super::fixture::{KEY, key, row};
@@ -42,6 +45,7 @@ fn causes(list: &IncompleteList) -> Vec<IncompleteCause> {
 #[test]
 fn a_partly_sent_key_resumes_after_a_restart_and_a_table_rename() {
     let mut list = IncompleteList::default();
+    // The job recognizes the renamed table by its OID, which is the same for all tables in these tests.
     let mut range = restarted(table("renamed"), &mut list);
     assert!(range.is_cursor_within(KEY));
     assert!(range.is_reserved(KEY));
@@ -68,6 +72,7 @@ fn a_changed_table_is_incomplete_until_it_is_resent_from_the_start() {
 
 #[test]
 fn a_replaced_route_leaves_a_begun_key_incomplete_but_an_appended_one_does_not() {
+    // Before the restart, the only route has the hash 1. A route with the hash 2 either replaces it or is appended.
     for (routes, expected) in [(vec![2], vec![IncompleteCause::Rerouted]), (vec![1, 2], vec![])] {
         let mut list = IncompleteList::default();
         let mut range = restarted(SelectedTable { routes, ..table("outbox") }, &mut list);
