@@ -5,6 +5,28 @@
 //! It later *sweeps* them again for rows that arrived late. docs/internals/cassandra.md explains the rules.
 //!
 //! Each module uses only those above it.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `offset` | Offsets and cursors |
+//! | `client` | The connection to the cluster, and CQL statements |
+//! | `schema` | The definitions of the tables, and their validation |
+//! | `inventory` | The set of minutes that have rows |
+//! | `outbox` | The queries on the outbox table, and its rows as events |
+//! | `listing` | The search for all existing buckets |
+//! | `merge` | Reading several buckets at once, in offset order |
+//! | `scan` | Reading a topic minute by minute |
+//! | `store` | The relay's stored state |
+//! | `preflight` | The checks before a start |
+//! | `setup` | `pgoutbox init` |
+//! | `audit` | The search for stray rows |
+//! | `followers` | The keys whose later rows must be sent again after a late or resent row |
+//! | `resend` | The selection of the rows to resend |
+//! | `session` | The relay's `Source` |
+//! | `backend` | The relay's `Backend`, which takes the lease and starts a session |
+//! | `retention` | The deletion of old rows |
+//! | `teardown` | `pgoutbox drop` |
+//! | `monitor` | The relay's lag |
 
 pub mod offset;
 pub mod client;

@@ -166,6 +166,7 @@ impl CommittedEvents {
             if table.has_due(session, self.cutoff_time).await.is_ok_and(|has_due| !has_due) {
                 continue;
             }
+            // Events are still due, or the query has failed. The table's status says whether an error keeps them from being moved.
             let status = table.status(session).await?;
             return match status.error() {
                 Some((cause, Some(fix))) => Err(Failure::fixable(cause).fix(fix)),
@@ -207,7 +208,8 @@ impl CommittedEvents {
 
             // A configured table that is missing may have been renamed, and may still have unprocessed rows.
             let missing_table = view.catalog.require_named(source).err().map(|it| it.to_string());
-            // The role name is left empty, because it appears only in a message that is discarded here.
+            // The relay recovers an invalidated slot on its own if it is configured to, and no table prevents that. The database role
+            // is left empty, because it appears only in the description of such a table, which is discarded here.
             let will_recover = source.recovers_lost_slot
                 && recovery::is_invalidated(&view)
                 && recovery::first_table_obstacle(&view, "").is_none();
@@ -224,17 +226,18 @@ impl CommittedEvents {
             // Read the parked events after the progress. The progress covers an event only once it is delivered or
             // parked, so this order cannot miss one.
             let slot = &view.stored.row.slot;
+            // Only parked events of transactions before `xmax` count. If some events cannot be dated, the limit is the present.
             let xmax = if has_undated_events(&view) {
                 Progress::now(session).await?.snapshot.xmax
             } else {
                 self.cutoff_progress.snapshot.xmax
             };
-            if let Some((count, first_id, reason, is_transient)) =
+            if let Some((count, first_id, reason, are_all_failures_transient)) =
                 parked::undelivered_before(session, slot, self.cutoff_time, xmax).await?
             {
                 // With a WAL budget, the relay parks events during a broker outage so that the slot can advance. They
                 // are delivered when the outage ends, so keep waiting for them.
-                let is_parked_for_outage = is_transient
+                let is_parked_for_outage = are_all_failures_transient
                     && source.mode == SourceMode::Wal
                     && source.wal_budget != WalBudget::Off;
                 if !is_parked_for_outage {
@@ -266,6 +269,7 @@ impl CommittedEvents {
 
 impl DeliveryTarget for CommittedEvents {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
+        // After a failure, close the connection so that the next check reconnects.
         self.check().await.inspect_err(|_| self.session.close())
     }
 
@@ -309,8 +313,8 @@ async fn check_settled(
         }
     }
 
-    // Check the rows that the slot does not deliver: all of them when polling, and otherwise those of a table that is
-    // pinned or may still have to repeat rows after a backfill.
+    // Check the rows that the relay reads from the tables instead of the slot. When it polls, that is all of them. Otherwise, it is
+    // those of a pinned table, and those of a table whose last backfill may have to run again to end each key on its newest event.
     let is_read_from_table = |oid| {
         !is_streaming
             || state.pin_of(oid).is_some()

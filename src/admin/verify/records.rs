@@ -26,14 +26,15 @@ const MAX_CLOCK_SKEW_MS: i64 = 600_000;
 /// How many unmatched records to collect before looking up their rows.
 const LOOKUP_BATCH_SIZE: usize = 500;
 
-/// The index, among a record's extra headers, of the one that `resend` adds.
-const RESENT_HEADER: usize = 0;
+// Besides the ID header, `verify` extracts two headers from each record into `extra_headers`, where an absent one is `None`.
+/// The index of the extra header that `resend` adds.
+const RESENT_HEADER_INDEX: usize = 0;
 /// The index of the extra header in which a dead letter names its original topic.
-const ORIGINAL_TOPIC_HEADER: usize = 1;
+const ORIGINAL_TOPIC_HEADER_INDEX: usize = 1;
 
 /// Returns whether the record has the header that `resend` adds.
 pub(super) fn is_resent(record: &TopicRecord) -> bool {
-    record.extra_headers.get(RESENT_HEADER).is_some_and(Option::is_some)
+    record.extra_headers.get(RESENT_HEADER_INDEX).is_some_and(Option::is_some)
 }
 
 /// Returns the identity of the event for which the current routes would write this record, or `None` without an ID header.
@@ -51,7 +52,8 @@ impl Comparison<'_> {
     ) -> Result<(), Failure> {
         let Some(logs) = self.logs.get(&topic.sink).cloned() else { return Ok(()) };
 
-        // Older records can be skipped only if their timestamps follow the rows' creation times.
+        // `--since` refers to the rows' creation times. The records before it can be skipped only if their timestamps are comparable
+        // with those times, which is not the case if a route takes the timestamp from another column.
         let since = if self.has_comparable_timestamps { self.filter.since } else { None };
         let since = since.map(|since| since.as_micros() / 1000 - MAX_CLOCK_SKEW_MS);
         let spans = logs.spans(&topic.name, since).await?;
@@ -85,18 +87,21 @@ impl Comparison<'_> {
         self.look_up_unmatched().await
     }
 
-    /// Matches one record with its event, and counts it if it is a duplicate or a resend.
+    /// Matches one record with its event, and counts it if it is a duplicate or a resend. `partition_index` identifies the record's
+    /// partition in `self.partitions`, which numbers the partitions of all compared topics.
     fn process_record(
         &mut self,
         topic: &ComparedTopic,
         partition_index: u32,
         mut record: TopicRecord,
     ) {
+        // Remove any JSON encoding that a Kafka Connect converter gave the ID. The result is owned only if that has changed the ID.
         if let Some(Cow::Owned(id)) = record.id.as_deref().map(normalize_id_header) {
             record.id = Some(id);
         }
         let was_resent = is_resent(&record);
-        let original_topic = record.extra_headers.get(ORIGINAL_TOPIC_HEADER).cloned().flatten();
+        let original_topic =
+            record.extra_headers.get(ORIGINAL_TOPIC_HEADER_INDEX).cloned().flatten();
         let timestamp_ms = record.time.unwrap_or_default();
         let identity_in = |topic_name: &str| {
             let id = record.id.as_deref()?;
@@ -113,7 +118,8 @@ impl Comparison<'_> {
             return;
         }
 
-        // The oldest remaining record shows how far retention has deleted. A resent record's timestamp does not.
+        // The partition's oldest timestamp shows up to which time Kafka's retention may have deleted records. A resent record is
+        // ignored for this, because it was appended out of time order.
         if !was_resent && self.has_comparable_timestamps {
             self.partitions.observe_timestamp(partition_index, timestamp_ms);
         }
@@ -155,7 +161,7 @@ impl Comparison<'_> {
     }
 
     /// Returns whether a record's timestamp is between `--since` and `--until`, and before the command started. Only such
-    /// a record is expected to have a row. A record without a timestamp always is.
+    /// a record is expected to have a row. A record without a timestamp counts as within the period.
     fn is_in_compared_period(&self, timestamp_ms: Option<i64>) -> bool {
         let Some(time) = timestamp_ms.map(|millis| Timestamp::from_micros(millis * 1000)) else {
             return true;
@@ -164,8 +170,8 @@ impl Comparison<'_> {
         self.filter.since.is_none_or(|since| time >= since) && time < until
     }
 
-    /// Looks up the rows of the unmatched records by ID, and reports the records without one as unknown. The table scan
-    /// misses a row that was created before the compared period, or that an update moved during the scan.
+    /// Looks up the rows of the unmatched records by ID, and reports the records without a row as unknown. The lookup is needed
+    /// because the table scan misses a row that was created before the compared period, or that an update moved during the scan.
     async fn look_up_unmatched(&mut self) -> Result<(), Failure> {
         let unmatched_records = std::mem::take(&mut self.unmatched_records);
         let ids = unmatched_records.iter().filter_map(|(_, record, _)| record.id.as_deref());

@@ -49,7 +49,7 @@ pub struct VerifyReport {
     pub not_read: BTreeMap<String, u64>,
     /// What could not be compared, and why.
     pub notes: Vec<String>,
-    /// How many of the records in `unknown` a receipt has attributed to a row.
+    /// How many of the records in `unknown` turned out to have a row, whose receipt led to them. `finish` subtracts them.
     #[serde(skip)]
     retracted_unknown: u64,
 }
@@ -61,11 +61,11 @@ pub struct MissingCauses {
     pub lost_from_topic: u64,
     /// They were delivered to another topic, which does not have them either.
     pub lost_from_earlier_topic: u64,
-    /// A relay printed them instead of delivering them.
+    /// A relay printed them to standard output instead of sending them to Kafka.
     pub printed: u64,
     /// They are either lost, or in a former Kafka cluster.
     pub uncertain_cluster: u64,
-    /// They have no receipt, and may have been skipped at setup.
+    /// They have no receipt, and their rows may be among those that already existed, and were skipped, when the relay was set up.
     pub maybe_before_setup: u64,
     pub no_receipt: u64,
 }
@@ -147,7 +147,8 @@ impl VerifyReport {
         }
     }
 
-    /// Takes back a record that was counted as unknown because it has an earlier route's topic or key.
+    /// Stops counting a record as unknown, once a receipt has shown that it belongs to a row. The record had matched no event because
+    /// an earlier configuration gave it another topic or key than the current routes do.
     pub(super) fn retract_unknown(&mut self, topic: &ComparedTopic, record: &TopicRecord) {
         // The count is corrected only in `finish`. A large comparison reads the topics in several passes, and a later
         // pass may be the one that counts this record.
@@ -233,7 +234,7 @@ impl Deviation {
 }
 
 impl VerifyReport {
-    /// Counts an event under its verdict.
+    /// Counts an event under its verdict, which is the result of comparing the event with the records of its topic.
     pub(super) fn add_verdict(
         &mut self,
         event: &ComparedEvent,
@@ -245,7 +246,7 @@ impl VerifyReport {
             Verdict::Deleted => self.absent.deleted += 1,
             Verdict::Compacted => self.absent.compacted += 1,
             Verdict::Found => self.events += 1,
-            // A stale event also has another verdict, which has counted it in `events`.
+            // A stale event is passed to this function twice, and the call with its other verdict counts it in `events`.
             Verdict::Stale => self.stale.add_event(event, Some(event.last_offset), partitions),
             Verdict::Missing => {
                 self.missing_causes.add(event.evidence);
@@ -270,6 +271,7 @@ impl MissingCauses {
             Evidence::UncertainCluster => self.uncertain_cluster += 1,
             Evidence::MaybeBeforeSetup => self.maybe_before_setup += 1,
             Evidence::NoReceipt => self.no_receipt += 1,
+            // These kinds of evidence name no cause for a missing event.
             Evidence::Inconclusive | Evidence::BeforeSetup | Evidence::Explained => {}
         }
     }

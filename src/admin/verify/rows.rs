@@ -1,6 +1,7 @@
 //! Reads the outbox rows for `pgoutbox verify`, each with its status according to the relay's stored state.
 //!
-//! It selects only the columns that date an event or determine its topic, key, partition and ID.
+//! It selects only the columns that give an event's time, or determine its topic, key, partition and ID. The server computes four
+//! more values for each row: its status, its insert order, whether its payload is NULL, and whether it predates the relay's setup.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -119,13 +120,15 @@ impl RelayStateSnapshot {
     /// The status is `'w'` (waiting) if the row is unprocessed, `'e'` (earlier) if it predates the relay, and NULL if it
     /// is processed.
     fn event_and_status_sql(&self, table: &Table) -> (String, String) {
+        // This gives the condition for one shard's rows, and the `WHEN` clause that yields their status.
         let sql_for_shard = |RelayView { stored, state, .. }: &RelayView| {
-            // The rows that are visible in the relay's first snapshot predate it. That snapshot means nothing if the
-            // state was restored from a dump.
+            // `published_from` is the snapshot that was taken at the relay's setup, so the rows that are visible in it predate the relay.
+            // The snapshot means nothing if the state is not trusted, which is the case if it was restored from a dump.
             let predates_relay = match &stored.row.published_from {
                 Some(snapshot) if stored.is_trusted => {
-                    // `horizon` is the progress horizon: a row without a value in a transaction ID column counts as processed if its
-                    // `xmin` precedes it.
+                    // A `Progress` covers a row if the row's `xmin` precedes `horizon`, or if the value of its transaction ID column is
+                    // visible in the snapshot. With such a column, the snapshot decides about the transactions from its `xmin` on.
+                    // Without one, only `horizon` applies, so it is set to cover every transaction that had begun by the setup.
                     let progress_at_setup = Progress {
                         horizon: if table.xid_column.is_some() {
                             snapshot.xmin()
@@ -167,6 +170,7 @@ impl ComparedTable {
         (since, until): (Option<Timestamp>, Option<Timestamp>),
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
+        // All shards read the same tables, so the first shard's descriptions serve for all of them.
         let Some(view) = relay_state.views.first() else { return Ok(tables) };
         let receipts = receipt_sources(session, config).await?;
         for table in view.catalog.readable_tables(&config.source)? {
@@ -194,6 +198,8 @@ impl ComparedTable {
         Ok(tables)
     }
 
+    /// Builds the table's query from three SQL expressions for a row: whether it is an event of this relay, its status, and whether it
+    /// predates the relay's setup. The caller fills in `receipt_sources`.
     fn new(
         table: Arc<Table>,
         is_event_sql: &str,
@@ -209,8 +215,8 @@ impl ComparedTable {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
 
-        // Read the columns that locate an event's record, its creation time, and the time by which receipts tell rows with the
-        // same ID apart.
+        // Read the columns that determine an event's topic, key, partition and ID, and the column with its creation time. Also read
+        // the `receipt_time` column, whose value tells apart the receipts of rows that have the same ID.
         let routing_columns = router.location_columns(shape);
         let is_needed = |index: &usize| {
             let column = shape.columns.get(*index);
@@ -312,6 +318,7 @@ impl ComparedTable {
                 .get(&(shape.schema.clone(), shape.table.clone(), id))
                 .copied()
         };
+        // The query yields 'w' (waiting), 'e' (earlier than the relay) or NULL.
         let status = match (parked_status, row.get(STATUS_INDEX)) {
             (Some(status), _) => status,
             (_, Some("w")) => RowStatus::Unprocessed,
@@ -369,6 +376,7 @@ async fn receipt_sources(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Option<Vec<ReceiptSource>>, Failure> {
+    // Receipts are stored under the slot's name without a shard's suffix, so a configuration without a slot has none.
     let Some(relay_or_set_name) = &config.source.sharding.set_name else { return Ok(None) };
     // `None` checks the privileges of the SQL session's own database role.
     if !ReceiptAccess::read(session, None).await?.may_read() {

@@ -7,6 +7,9 @@
 //!
 //! This module uses the row's creation time and the table's receipt horizon instead. They are weaker evidence than a
 //! snapshot, so the result applies only to a row that has neither a Kafka record nor a receipt.
+//!
+//! A *receipt horizon* is the transaction ID and the time from which rows need a receipt. Each table has one, and the relay has its
+//! own in `state.registry.receipts`, which says since when it has stored receipts without interruption.
 
 use super::compared::Evidence;
 use crate::outbox::time_micros;
@@ -41,12 +44,14 @@ pub(super) async fn before_setup_sql(
         return Ok("NULL".to_owned());
     };
 
-    // Collect SQL conditions, any one of which makes a row certainly or possibly older than the setup.
+    // This SQL condition holds for a row that is no newer than the last rewrite of the table or its partitions. Such a row's `xmin`
+    // may be that of the rewrite, and so does not tell when the row was inserted.
     let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
+    // Collect SQL conditions, any one of which makes a row certainly or possibly older than the setup.
     let mut before = Vec::new();
     let mut maybe_before = Vec::new();
     if let Some(ReceiptHorizon { xid, .. }) = horizon_when_added {
-        // The row's `xmin` precedes the transaction that added the table.
+        // `is_recent` holds if the row's `xmin` is at or after `xid`, at which the table was added. Any other row predates the setup.
         let is_recent = Progress { horizon: xid, ..Progress::default() }.past_horizon_sql();
         before.push(format!("NOT {is_recent}"));
     }
@@ -56,10 +61,11 @@ pub(super) async fn before_setup_sql(
             let time = literal(&setup_time.plus_micros(shift_micros).to_string());
             format!("{} < {time}::timestamptz", column.sql)
         };
-        // Without a rewrite, an early creation time may only mean that the application has backdated the row.
+        // An early creation time is conclusive only for a rewritten row. Any other row may be a new one that the application backdated.
         before.push(format!("({was_rewritten} AND {})", created_before(-column.max_lead_micros)));
         maybe_before.push(created_before(column.max_lead_micros));
     }
+    // If a rewritten row is not required to have a receipt, its lack of one proves nothing, so it may be older than the setup.
     let needs_receipt = view.state.needs_receipt_sql(table.oid, table);
     maybe_before.push(format!("({was_rewritten} AND NOT {needs_receipt})"));
     if table.xid_column.is_some() && horizon_when_added.is_none() {
@@ -85,11 +91,12 @@ pub(super) fn parse_evidence(value: Option<&str>) -> Evidence {
 
 /// Returns when the relay was set up. Returns `None` if it skipped no rows then, or its state was restored from a dump.
 fn relay_setup_time(RelayView { stored, state, .. }: &RelayView) -> Option<Timestamp> {
+    // `published_from` is the snapshot whose rows were skipped at the setup. A state from a dump is not trusted.
     if stored.row.published_from.is_none() || !stored.is_trusted {
         return None;
     }
-    // `init` sets both of these times, but either can advance later: the first when the slot is recreated, and the
-    // second after a period without receipts. The earlier one is therefore closer to the setup.
+    // `init` sets both of the following times, but either can advance later: `slot_created` when the slot is recreated, and
+    // `receipts_since` after a period without receipts. The earlier of the two is therefore closer to the setup.
     let slot_created = stored.row.created_at.as_ref().and_then(|it| time_micros(it.as_bytes()));
     let receipts_since = state.registry.receipts.map(|period| period.horizon.time);
     [slot_created.map(Timestamp::from_micros), receipts_since].into_iter().flatten().min()
@@ -109,19 +116,21 @@ async fn horizon_of_added_table(
         return Ok(None);
     };
     let is_later_than_relay = table_horizon.xid > relay_receipts.horizon.xid;
-    let may_have_expired =
+    // When old receipts expire, the tables' horizons move past them. `expired_before` is the latest time to which that has moved one.
+    let may_have_moved_by_expiry =
         relay_receipts.expired_before.is_some_and(|expired| expired >= table_horizon.time);
-    if !is_later_than_relay || may_have_expired {
+    if !is_later_than_relay || may_have_moved_by_expiry {
         return Ok(None);
     }
 
-    // A recovery or a new row filter moves the receipt horizon too, but then the table has earlier receipts.
-    // `written` is a range of times, which has no lower bound here.
+    // A table also gets a later horizon when a lost slot is recovered or its row filter changes. Unlike a newly added table, it then
+    // has receipts from before that horizon, so search for any such receipt, whenever its event was created.
     let written_before_horizon =
         ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {
-        let after = None;
-        let first_page = source.read_keys(session, written_before_horizon, after).await?;
+        let previous_page_end = None;
+        let first_page =
+            source.read_keys(session, written_before_horizon, previous_page_end).await?;
         if !first_page.is_empty() {
             return Ok(None);
         }

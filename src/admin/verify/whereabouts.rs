@@ -100,21 +100,22 @@ impl ConnectedClusters {
             sink: sink_with_same_name.unwrap_or(current_topic.sink),
             cluster: ClusterMatch::Uncertain,
         };
-        // Only Kafka's receipts have a partition and offset.
+        // `record` is the partition and offset of the event's record, which only a Kafka sink reports.
         if receipt.record.is_some() {
             return in_kafka;
         }
         if sink_name == PRINTING_SINK {
             return Whereabouts::Printed;
         }
-        // Kafka omits the offset when it acknowledges some retries.
+        // Kafka omits the offset when it acknowledges some retries. So a receipt without an offset still counts as Kafka's if it names
+        // a configured Kafka sink and the event's current topic.
         if sink_with_same_name.is_some() && in_kafka.is_in_topic(current_topic, disposition) {
             return in_kafka;
         }
         Whereabouts::OtherSink
     }
 
-    /// Finds the sink that is connected to the cluster that a receipt has `stored`.
+    /// Finds the sink that is connected to `stored`, the cluster that a receipt names.
     fn locate_cluster(
         &self,
         stored: &ClusterIdentity,

@@ -50,6 +50,7 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
         return Some(Failure::fixable("no relay is active").fix(fix));
     }
 
+    // The checks have read the relay's stored state and the descriptions of its tables, unless the relay has no state.
     let RelayView { state, catalog, .. } = report.view?;
     let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
     gaps.into_iter().find_map(|gap| {
