@@ -110,12 +110,14 @@ pub async fn run(
         audit.examine(bucket.clone()).await?;
     }
 
-    // List the recent offsets separately, because a full listing does not see a new row behind an old bucket's head.
+    // List the recent offsets separately. A *full* listing, which covers all offsets, returns only each bucket's oldest row, so it
+    // would miss a new row that was wrongly written to an old bucket.
     let recent =
         Timestamp::from_micros(updated.checked_at.unwrap_or(began).as_micros() - OVERLAP_MICROS);
     audit.list_after(Offset::before(recent)).await?;
     if connected.outbox.offset_order == OffsetOrder::Uuid {
-        // In a `uuid` column, UUIDs of higher versions sort after all time-based ones.
+        // A `uuid` column can also hold UUIDs that are not time-based, which the relay never reads. Those of higher versions sort
+        // after `Offset::MAX`, the highest time-based UUID.
         audit.list_after(Offset::MAX).await?;
     }
     let is_full = mode == AuditMode::Complete
@@ -134,6 +136,8 @@ pub async fn run(
         updated.listed_at = None;
     }
     updated.buckets = audit.found.keys().take(MAX_STORED_BUCKETS).cloned().collect();
+
+    // The write takes effect only if the stored result is still `previous`.
     let first_shard = 0;
     updated
         .store(&connected.registry.relay_state(&connected.group, first_shard), previous.as_ref())
@@ -176,6 +180,7 @@ impl<'a> Audit<'a> {
     async fn list_after(&mut self, after: Offset) -> Result<(), Failure> {
         let outbox = &self.connected.outbox;
         let is_background = self.mode == AuditMode::Background;
+        // As the end of a listing's range, `Offset::MAX` means that there is no upper bound.
         let mut listing = Listing::new(outbox, (after, Offset::MAX), outbox.consistency);
         loop {
             let began = Instant::now();

@@ -110,7 +110,8 @@ impl Backend for Cassandra {
         })))
     }
 
-    /// Stores the final progress, and returns `failure`. It never reports a failure that must keep the relay halted.
+    /// Stores the final progress, and returns `failure` unchanged. The second value would name a failure that the next session is
+    /// likely to meet at the same position. This backend detects no such failures, so it is always `None`.
     async fn close_failed_source(
         &mut self,
         _: &Config,
@@ -144,6 +145,7 @@ impl Cassandra {
         context: OpenContext<'_>,
     ) -> Result<(Arc<Mutex<Lease>>, Progress), Failure> {
         loop {
+            // `own_state` is this shard's partition of the state table.
             let row = connected.read_lease(&connected.own_state()).await?;
             if self.expiry.is_free(&row) || row.owner == self.last_owner {
                 let mut lease = Lease::for_takeover(connected.own_state(), &row);
@@ -193,7 +195,8 @@ impl Cassandra {
 
         self.adapt_progress(&starts, &mut progress);
         let mut store = ParkedStore::open(lease, &self.config.event_table).await?;
-        // Remove the parked events of unsettled pages, because their rows will be read again.
+        // `position` is the number of the first unsettled page of rows. Remove the parked events from that page on, because their rows
+        // will be read again. The session then numbers its pages from above those of the remaining parked events.
         progress.position =
             store.remove_unsettled_from(progress.position, &self.config.topics).await?;
         store.reroute(context.config).await?;
@@ -204,6 +207,7 @@ impl Cassandra {
     /// bucket names) has changed, it schedules a sweep of everything that was read under the old one.
     fn adapt_progress(&self, starts: &BTreeMap<String, TopicStart>, progress: &mut Progress) {
         let layout = self.config.layout();
+        // The setting `sweeps` says how long each sweep waits, so these are the due times of sweeps that are scheduled now.
         let sweep_due_times: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
         for (name, start) in starts {
             let topic = progress

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 pub struct Inventory {
     /// When the listing began.
     pub listed_at: Instant,
-    /// The first minute that could still receive rows on time when the listing began. It and later ones are never skipped.
+    /// The first minute to which the application could still be writing when the listing began. The listing may lack rows of this
+    /// minute and of later ones, so they are never skipped.
     pub complete_before: i64,
     /// The minutes in which the listing found rows, by topic.
     pub minutes: BTreeMap<String, BTreeSet<i64>>,
@@ -37,6 +38,7 @@ mod tests {
 
     #[test]
     fn minutes_after_the_listing_are_never_skipped() {
+        // The listing found rows of topic "t" in minutes 1, 5 and 11. From minute 10 on, every minute is a candidate in every topic.
         let minutes = [("t".to_owned(), [1, 5, 11].into())].into();
         let inventory = Inventory { listed_at: Instant::now(), complete_before: 10, minutes };
         let candidates = |topic, period| inventory.candidates(topic, period).collect::<Vec<_>>();

@@ -27,7 +27,7 @@ pub const ALL_OFFSETS: (Offset, Offset) = (Offset::MIN, Offset::MAX);
 const ALL_TOKENS: (i64, i64) = (i64::MIN, i64::MAX);
 /// The number of parts into which a token range is split.
 const TOKEN_PARTS: u64 = 16;
-/// A range of fewer tokens has so few buckets that it is split by offset instead.
+/// A token range that is narrower than this, 1/2048 of the ring, has so few buckets that it is split by offset instead.
 const MIN_TOKENS_TO_SPLIT: u64 = 1 << 53;
 
 /// A sample ends once it has this many buckets, or after `SAMPLE_TIME`.
@@ -94,7 +94,7 @@ pub async fn inventory(
     }
 
     let listed_at = Instant::now();
-    // Rows may be written up to `delay` late, so this minute and later ones can still receive some.
+    // The application may write a row up to `delay` after the row's time, so this minute and later ones can still receive rows.
     let complete_before = minute_of(ago(config.delay));
     let mut listing = Listing::new(&outbox, ALL_OFFSETS, outbox.consistency);
     let mut minutes = BTreeMap::<_, BTreeSet<_>>::new();
@@ -134,7 +134,7 @@ impl<'a> Listing<'a> {
         let pages = self.pages.get_or_insert_with(|| {
             outbox.client.pages(&outbox.name, region.query(outbox), self.consistency)
         });
-        // Unless it has another page, the current region is finished or is replaced by others.
+        // A page of rows is returned at once. Otherwise the current region leaves the stack, and `replacements` take its place.
         let replacements = match pages.next().await {
             Ok(Some(rows)) => {
                 self.splitter = ReadSplitter::default();
@@ -168,7 +168,7 @@ impl<'a> Listing<'a> {
     async fn split(&self, Region { tokens, offsets }: Region) -> Result<Vec<Region>, Failure> {
         let (start_token, end_token) = tokens;
         let width = end_token.abs_diff(start_token);
-        // If offsets cannot be filtered, keep splitting by token for as long as each part gets one.
+        // Without `ALLOW FILTERING`, a split by offset is impossible, so keep splitting by token while each part gets at least one token.
         let min_width = if self.may_filter { MIN_TOKENS_TO_SPLIT } else { TOKEN_PARTS };
         if width >= min_width && self.has_integer_tokens().await? {
             let points = (1..TOKEN_PARTS)
@@ -185,6 +185,7 @@ impl<'a> Listing<'a> {
         Ok(split_range(offsets, points).map(|offsets| Region { tokens, offsets }).collect())
     }
 
+    /// Returns whether the cluster uses the Murmur3 partitioner, whose tokens are the 64-bit integers that a split by token assumes.
     async fn has_integer_tokens(&self) -> Result<bool, Failure> {
         let query = Query::new("SELECT partitioner FROM system.local", []);
         let rows =

@@ -17,8 +17,8 @@ use crate::primitives::failure::Failure;
 const INITIAL_ROW_LIMIT: usize = 8;
 /// The most bytes that one call of [`MergeReader::next`] aims to read by default.
 const PAGE_BYTES: usize = 4 << 20;
-/// The row limit grows by one for every this many rows in results that reached it. It grows slowly, because Cassandra
-/// cannot limit a result by bytes, and the next rows may be much larger.
+/// Slows the growth of the row limit. A result is *full* if it has as many rows as the limit allows, and each full result raises the
+/// limit by `limit / GROWTH_DIVISOR`. Caution is needed because Cassandra cannot limit a result by bytes, and later rows may be larger.
 const GROWTH_DIVISOR: usize = 32;
 
 /// The rows of a bucket after one offset and up to another.
@@ -70,6 +70,7 @@ impl MergeReader {
             projection,
             consistency: outbox.consistency,
             max_rows: outbox.config.page_size.min(limits.window_events),
+            // One call fills at most a quarter of the window, so that the rows of several calls can be in flight.
             max_bytes: PAGE_BYTES.min(limits.window_bytes / 4),
             row_limit: INITIAL_ROW_LIMIT,
             splitter: ReadSplitter::default(),
@@ -166,14 +167,15 @@ impl MergeReader {
             return if is_split { Ok(()) } else { Err(failure) };
         }
 
-        // Raise the limit only if a result has reached it. Offsets have a fixed size, so their limit can grow quickly,
-        // whereas that for whole rows about doubles at most.
+        // Raise the limit only if a result was full. Offsets have a fixed size, so their limit can safely quadruple. For whole rows,
+        // the increase is capped at the current limit, and one more row is added so that even a small limit grows.
         let grown = match self.projection {
             _ if full_results == 0 => limit,
             Projection::Offsets => 4 * limit,
             Projection::Rows => limit + (full_results * limit / GROWTH_DIVISOR).min(limit) + 1,
         };
-        self.row_limit = grown.min(self.max_bytes / bucket_count / largest_average_row_bytes);
+        let max_bytes_per_bucket = self.max_bytes / bucket_count;
+        self.row_limit = grown.min(max_bytes_per_bucket / largest_average_row_bytes);
         self.splitter = ReadSplitter::default();
         Ok(())
     }

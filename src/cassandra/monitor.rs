@@ -35,7 +35,7 @@ async fn report_until_failure(
 ) -> Result<Infallible, Failure> {
     let connected = GroupConnection::open(cassandra).await?;
     loop {
-        // The progress is stored in the lease row. A topic without progress is still at its registered start.
+        // The progress is stored in this shard's lease row. A topic without progress is still where the group began to read it.
         let lease_row = connected.read_lease(&connected.own_state()).await?;
         let cursor = |topic: &String| match lease_row.progress.topics.get(topic) {
             Some(progress) => Some(progress.cursor),

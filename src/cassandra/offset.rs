@@ -257,6 +257,7 @@ mod tests {
 
     #[test]
     fn a_cursors_offset_stays_within_its_minute() {
+        // The extreme offsets are clamped to the bounds of minute 7, which ends where minute 8 starts.
         let offset = |after| Cursor { minute: 7, after }.offset();
         assert_eq!([Offset::MIN, Offset::MAX].map(offset), [7, 8].map(minute_start));
     }
@@ -279,6 +280,7 @@ mod tests {
                 range = (*before.last().unwrap_or(&range.0), *rest.first().unwrap_or(&range.1));
                 depth += 1;
             }
+            // A split makes eight parts, so only a range of fewer than eight offsets cannot be split.
             prop_assert!(range.1.ticks == range.0.ticks && range.1.rest - range.0.rest < 8);
         }
 

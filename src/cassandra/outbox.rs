@@ -2,6 +2,9 @@
 //!
 //! The table's partition key is a topic, a partition number and a bucket name, which is usually a minute. The rows with
 //! one such key form a *bucket*, and are ordered by their *offset*, a time-based UUID.
+//!
+//! An event has the same form as one from PostgreSQL: a tuple of values, whose columns have type OIDs. Its headers are a single value,
+//! a list of names and values that [`pairs`] encodes in the wire format of a CQL map.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -39,7 +42,8 @@ pub struct Outbox {
     pub token: String,
     /// The type of the bucket column.
     pub bucket_kind: TypeFamily,
-    /// How the offset column sorts. Its `convert` translates between the column's UUIDs and offsets that sort alike.
+    /// How the offset column sorts, which differs between `uuid` and `timeuuid`. Its `convert` turns a stored UUID into an [`Offset`]
+    /// that sorts in Rust as the UUID does in the column, and also turns such an offset back.
     pub offset_order: OffsetOrder,
     /// The cached list of the minutes that have rows, which all scans share. It is `None` until a scan needs it.
     pub inventory: Mutex<Option<Arc<Inventory>>>,
@@ -144,6 +148,7 @@ impl Outbox {
             key_kind: table.kind(&names.key),
             version_kind: kind(&names.version),
             headers_kind: kind(&names.headers),
+            // `event_table` maps the roles to the event's columns. The lenient resolution accepts a role without a column.
             shape: Arc::new(Shape::resolve_lenient(
                 &config.event_table,
                 event_columns(table.kind(&names.value), kind(&names.version)),
@@ -207,6 +212,7 @@ impl Outbox {
         // A defect is a reason why the row cannot be delivered. It travels with the event, in a column of its own.
         let (headers, defect) = match self.headers(cells) {
             Err(raw) => {
+                // Preserve the invalid content as a single header.
                 let raw = pairs::encode(&[("raw", Some(raw))]);
                 (Some(Cow::Owned(raw)), Some("its headers are not a JSON object"))
             }
@@ -263,7 +269,8 @@ pub fn origin(event: &OutboxEvent) -> Option<(String, RowId)> {
     Some((text("topic")?.to_owned(), id))
 }
 
-/// Returns the columns of every event, given the types of two of the table's. The relay supplies those that start with `@`.
+/// Returns the columns of every event, given the types of the table's value and payload version columns. The two columns that start
+/// with `@` do not come from the table: they hold the headers that the relay adds, and the reason why a row is undeliverable.
 fn event_columns(value: TypeFamily, version: Option<TypeFamily>) -> Vec<Column> {
     let columns = [
         ("offset", types::UUID),

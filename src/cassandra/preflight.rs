@@ -105,6 +105,7 @@ impl GroupConnection {
     pub async fn basic_checks(&self, config: &Config) -> Vec<Check> {
         let outbox = &self.outbox;
         let group = &self.group;
+        // This sorted list names a data center once for each of its nodes.
         let mut datacenters = outbox.client.datacenters();
         let nodes = counted(datacenters.len() as u64, "node");
         datacenters.dedup();
@@ -155,9 +156,11 @@ impl GroupConnection {
         );
         client.run(name, &read, *consistency).await?;
 
-        // Delete a nonexistent entry of the state table, then write to the lock table and the table of sent rows.
-        // The entry has the kind "check" and an empty name.
-        self.own_state().remove("check", "").await?;
+        // Delete a nonexistent row from each table that the relay writes: its state table, the application's table of consumer
+        // locks, and the table that records the sent rows.
+        let unused_row_kind = "check";
+        let row_name = "";
+        self.own_state().remove(unused_row_kind, row_name).await?;
         LockTable::new(&self.outbox).check_writable().await?;
         let sent = schema::sent(config).name;
         let text = format!(
@@ -166,7 +169,7 @@ impl GroupConnection {
         );
         client.run(&sent, &Query::new(text, []), Consistency::Quorum).await?;
 
-        // Only retention deletes from the outbox.
+        // The relay deletes from the outbox only if `keep`, the retention period, is set.
         if config.keep.is_some() {
             let offset = identifier(&config.columns.offset);
             let text =
@@ -193,7 +196,8 @@ impl Check {
 /// to read the sample is only a warning.
 pub async fn check_sample(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, Vec<BucketHead>) {
     let read = async {
-        // Find the latest time up to which retention has deleted any topic's rows.
+        // Find the latest time up to which retention has deleted any topic's rows. Older rows are leftover strays, which the check
+        // must not take as a sign of what the application writes now.
         let mut cleaned_before = None;
         for topic in &outbox.config.topics {
             if let Some(time) = registry.cleaned_before(topic).await?

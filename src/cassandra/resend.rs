@@ -80,7 +80,8 @@ impl Selection {
     }
 }
 
-/// Creates the scan with which one shard reads `topic` for the request, including its part of the stray rows.
+/// Creates the scan with which one shard reads `topic` for the request. It covers all rows of the shard's partitions from the
+/// request's start, and the shard's part of the stray rows.
 pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: Shard) -> Scan {
     let partition_count = outbox.config.partitions;
     let from = request.from.get(topic).copied().unwrap_or_default();
@@ -93,13 +94,14 @@ pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: S
     );
 
     for StrayRange { bucket, after, until } in &request.extension.strays {
-        // A partition that is out of range belongs to the shard of its non-negative remainder, because that is where the
-        // application will put the same keys once it is corrected.
+        // A stray row's partition number may be negative or too large. The row then belongs to the shard that owns that number modulo
+        // the partition count, because the application will put the same keys there once its partitioning is corrected.
         let corrected_partition = bucket.partition.rem_euclid(partition_count.into());
         let is_own = u32::try_from(corrected_partition)
             .is_ok_and(|partition| shard.owns_partition(partition));
         if bucket.topic == topic && is_own {
             let range = BucketRange { bucket: bucket.to_bucket(), after: *after, until: *until };
+            // The range lies within one minute. The scan merges its rows with the regular ones when it reaches that minute.
             scan.strays.entry(minute_of(until.time())).or_default().push(range);
         }
     }

@@ -5,7 +5,8 @@
 //! all minutes. Its rows are ordered by *offset*, a time-based UUID, and a row is *stray* if its offset belongs in another
 //! bucket. A relay logs the rows that it has sent, and *sweeps* past minutes for rows that are missing from that log.
 //!
-//! Only whole buckets or ranges are deleted, behind every consumer's position, so no read meets a tombstone per row.
+//! Deleting row by row would leave a tombstone for each, and Cassandra aborts a read that meets too many. So this module deletes only
+//! whole buckets or ranges of offsets, which every consumer has already passed. Minutes are counted from the Unix epoch.
 
 mod consumers;
 
@@ -67,9 +68,11 @@ pub async fn clean(
         {
             let mut consumers = Consumers::read(connected, topic).await?;
             let (rows, strays) = scan_minute(outbox, topic, minute, &mut consumers).await?;
+            // Keep the minute if a consumer still needs some of its rows, or if it has stray rows that were never delivered.
             report.held = consumers.first_hold();
             if report.held.is_none() && !strays.is_empty() {
                 let rows = audit::count_unread(connected, strays).await?;
+                // This phrase completes the message "old rows are held back by".
                 let by = "the audit, because their bucket does not match their offset".to_owned();
                 report.held =
                     (rows > 0).then(|| RetentionHold { by, rows, fix: format!("`{AUDIT}`") });
@@ -77,6 +80,7 @@ pub async fn clean(
 
             if report.held.is_some() {
                 if !is_dry_run {
+                    // Ask each relay that has missed rows of this minute to sweep for them, so that a later cleaning can continue.
                     consumers
                         .request_sweeps(Cursor::start(minute), Cursor::start(end_minute))
                         .await?;
@@ -151,20 +155,24 @@ async fn delete_minute(
     let Outbox { client, config, name, bucket_condition: in_bucket, .. } = outbox;
     // `until` is the last offset to delete, or `None` to delete whole buckets.
     let until = match config.buckets {
-        // The range always starts at the lowest offset, so that its tombstone replaces the earlier ones.
+        // A pool's buckets also hold later minutes, so delete only up to the end of this one. The deleted range always starts at the
+        // lowest offset, so that its tombstone replaces those of the earlier minutes.
         Buckets::Pool(_) => Some(minute_start(minute + 1)),
-        // A `uuid` column can hold values outside the range of offsets. Those rows were never read, and must stay.
+        // A `uuid` column can hold UUIDs that are not time-based. Those rows were never read and must stay, so delete only the range
+        // of time-based UUIDs.
         Buckets::Minutes(_) if outbox.offset_order == OffsetOrder::Uuid => Some(Offset::MAX),
         Buckets::Minutes(_) => None,
     };
     let mut bounds = Vec::new();
     let mut range = String::new();
     if let Some(until) = until {
+        // `convert` turns an offset into the UUID that has the same place in the column's sort order.
         bounds.push(Param::from(outbox.offset_order.convert(Offset::MIN)));
         bounds.push(Param::from(outbox.offset_order.convert(until)));
         range = format!(" AND {0} > ? AND {0} <= ?", identifier(&config.columns.offset));
     }
 
+    // `in_bucket` is the CQL condition on the topic, the partition and the bucket name.
     let text: Arc<str> =
         format!("DELETE FROM {} USING TIMESTAMP ? WHERE {in_bucket}{range}", name.cql()).into();
     let mut queries = Vec::new();

@@ -92,10 +92,12 @@ impl<'a> GroupRecords<'a> {
         let mut reader = MergeReader::new(self.outbox, &bucket.topic, Projection::Offsets);
         let whole_bucket =
             BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX };
+        // The reader takes a hint about the minute of most offsets, which is unknown for a stray bucket.
         let likely_minute = None;
         reader.open([whole_bucket], likely_minute);
 
         loop {
+            // `complete_to` is the offset up to which the rows have been returned, or `None` at the end of the bucket.
             let (rows, complete_to) = reader.next().await?;
             let mut ids_by_minute = BTreeMap::<_, HashSet<_>>::new();
             for row in rows.iter().filter(|row| !self.needs_no_log_entry(bucket, row.id.offset)) {
@@ -127,12 +129,13 @@ impl<'a> GroupRecords<'a> {
         // A partition's floor is the offset up to which rows were consumed or skipped before the group began.
         let start = self.starts.get(&bucket.topic).filter(|start| offset > start.floor(partition));
         let Some((start, minute)) = start.zip(self.minute_of_bucket(bucket)) else {
-            // The row is not above the floor, or its bucket is not a minute. An earlier consumer's offset proves nothing
-            // about a misplaced row, so the row must be in its expected bucket.
+            // The topic has no start, the row is at or below the floor, or its bucket is not named after a minute. In each case, the row
+            // is excused only if it is in its expected bucket, because no consumer, earlier or current, looks for it anywhere else.
             return is_in_expected_bucket(&config.buckets, &bucket.bucket, offset);
         };
 
-        // The relay will still read the bucket if its minute is neither fully swept nor beyond the next minute.
+        // The relay reads a minute's bucket completely, including misplaced rows. So it will still read this row, unless it has
+        // finished sweeping the bucket's minute. A bucket beyond the next minute is too far in the future to wait for.
         let progress =
             self.shard(bucket).and_then(|(_, progress)| progress.topics.get(&bucket.topic));
         let first_unswept_minute = progress.map_or(start.cursor, TopicProgress::swept_up_to).minute;
@@ -175,6 +178,7 @@ impl<'a> GroupRecords<'a> {
             return Ok(false);
         }
         let offset = identifier(&config.columns.offset);
+        // `in_bucket` is the CQL condition on topic, partition and bucket name. `convert` turns an offset into the column's UUID.
         let queries = [('<', Offset::MIN), ('>', Offset::MAX)].map(|(operator, bound)| {
             let text = format!(
                 "SELECT {offset} FROM {} WHERE {in_bucket} AND {offset} {operator} ? LIMIT 1",
@@ -197,11 +201,12 @@ impl<'a> GroupRecords<'a> {
     fn minute_of_bucket(&self, bucket: &StrayBucket) -> Option<i64> {
         match &self.outbox.config.buckets {
             Buckets::Minutes(format) => format.minute_of(&bucket.bucket),
+            // A pool is a fixed set of bucket names, which are used for all minutes.
             Buckets::Pool(_) => None,
         }
     }
 
-    /// Returns the sent log and the progress of the shard that owns the bucket's partition, unless that is negative.
+    /// Returns the sent log and the progress of the shard that owns the bucket's partition, or `None` for a negative partition number.
     fn shard(&self, bucket: &StrayBucket) -> Option<&(SentLog, Progress)> {
         let partition = usize::try_from(bucket.partition).ok()?;
         let shard_index = partition.checked_rem(self.shards.len())?;

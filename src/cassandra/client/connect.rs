@@ -52,10 +52,9 @@ pub(super) async fn open_session(config: &CassandraConfig) -> Result<Session, Fa
         .keepalive_timeout(2 * KEEPALIVE_INTERVAL)
         .tls_context(tls);
     if let Some((user, password_source)) = &config.login {
-        builder = builder.user(
-            user,
-            password::look_up_async(password_source, "source.cassandra").await?.expose(),
-        );
+        let config_section = "source.cassandra";
+        builder = builder
+            .user(user, password::look_up_async(password_source, config_section).await?.expose());
     }
 
     let session = timeout(CONNECT_TIMEOUT, builder.build()).await.map_err(|_| {

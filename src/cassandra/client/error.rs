@@ -25,7 +25,8 @@ const READ_TIMEOUT: &str = "read_timeout";
 /// This many read timeouts without a success indicate an outage, rather than a read that is too large.
 const TIMEOUTS_FOR_OUTAGE: u32 = 3;
 
-/// Decides whether to retry a failed read in smaller parts. The caller replaces it with the default after a success.
+/// Decides whether to retry a failed read in smaller parts. After a successful read, the caller must reset the count of timeouts
+/// by replacing this value with `ReadSplitter::default()`.
 #[derive(Debug, Default)]
 pub struct ReadSplitter {
     /// The number of read timeouts since the last success or suspected outage.
@@ -33,7 +34,7 @@ pub struct ReadSplitter {
 }
 
 impl ReadSplitter {
-    /// Returns whether smaller reads may succeed after this failure. That holds for an aborted read and for a timeout,
+    /// Records a failed read, and returns whether smaller reads may succeed. That holds for an aborted read and for a timeout,
     /// except that every third timeout is treated as an outage.
     pub fn may_split(&mut self, failure: &Failure) -> bool {
         match failure.error_code() {

@@ -60,7 +60,8 @@ pub fn check_rows(
     checks
 }
 
-/// Returns whether a row with this offset belongs in `bucket`. A bucket's minute may be off by up to half a time zone step.
+/// Returns whether a row with this offset belongs in `bucket`. The bucket's minute may differ from the offset's by up to 7 minutes,
+/// half of `ZONE_STEP_MINUTES`, because so small a difference cannot come from a wrong time zone.
 pub fn is_in_expected_bucket(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     match buckets {
         Buckets::Minutes(format) => zone_shift_minutes(format, bucket, offset) == Some(0),
@@ -202,8 +203,8 @@ fn check_buckets(
         |buckets| format!("set `source.cassandra.buckets` to `{buckets}`"),
     ));
 
-    // A few stray rows must not stop the relay, so up to half of the minute buckets may be wrong. A name that is missing
-    // from a pool is never read, so none is tolerated there.
+    // A few stray rows must not stop the relay, so up to half of the minute buckets may be wrong. With a pool, no wrong bucket is
+    // tolerated, because the relay never reads a bucket whose name is missing from the pool.
     let has_too_many_strays = |heads: &[&BucketHead]| {
         let tolerated = if is_pool { 0 } else { heads.len() / 2 };
         heads.iter().filter(|head| !is_expected(head)).count() > tolerated
@@ -229,6 +230,7 @@ fn suggest_buckets_setting(configured: &Buckets, head: &BucketHead) -> Option<St
         Buckets::Minutes(MinuteFormat::Pattern { pattern, .. }) => Some(pattern.as_str()),
         _ => None,
     };
+    // Read the bucket's name as UTC with each pattern. Its distance from the row's time is then the writers' time zone.
     let by_pattern = configured_pattern.into_iter().chain(PATTERNS).find_map(|pattern| {
         let zone = zone_shift_minutes(
             &MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 },
@@ -262,6 +264,7 @@ mod tests {
         let text = format!(
             "source: {{cassandra: {{contact_points: a, keyspace: k, group: g, topics: t, partitions: 2, buckets: {buckets}}}}}"
         );
+        // The text comes from no file, and is parsed without environment variables.
         let SourceConfig::Cassandra(config) = Config::parse(&text, None, &|_| None).unwrap().source
         else {
             unreachable!()
@@ -297,12 +300,14 @@ mod tests {
 
     #[test]
     fn a_stray_row_is_only_a_warning() {
+        // The first bucket is one minute off, which is allowed. So only half of the buckets are wrong.
         assert_eq!(outcome_or_fix("{}", &[(0, "2026-01-02T03:05"), (1, "x")]), "warning");
         assert_eq!(outcome_or_fix("{}", &[(-1, "2026-01-02T03:04")]), "warning");
     }
 
     #[test]
     fn rows_that_are_never_read_are_an_error() {
+        // Partitions are numbered from 0, so a row in partition 2 requires three of them.
         assert!(outcome_or_fix("{}", &[(2, "2026-01-02T03:04")]).ends_with("at least 3"));
         assert!(
             outcome_or_fix("{pool: [a]}", &[(0, "a"), (1, "a"), (1, "b")])

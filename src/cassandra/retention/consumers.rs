@@ -46,7 +46,8 @@ pub(super) struct Consumers {
 struct RelayNeeds {
     group: String,
     shard: Shard,
-    /// Where the group began to read. It never needs the rows up to a partition's `floor`.
+    /// Where the group began to read. This includes each partition's *floor*, the offset up to which its rows were consumed or skipped
+    /// before then. The group never needs those rows.
     start: TopicStart,
     /// The relay's partition of the state table, in which sweep requests are stored.
     state: StatePartition,
@@ -112,6 +113,7 @@ impl Consumers {
             }
         }
 
+        // Every group in the lock table that has none of these relays belongs to another application.
         let locks = LockTable::new(outbox);
         let mut others = BTreeMap::<_, ExternalNeeds>::new();
         for lock in locks.all().await? {
