@@ -61,8 +61,8 @@ impl Scan {
         }
     }
 
-    /// Makes the scan find rows that were inserted late, into past minutes. It then skips no minute on the basis of a
-    /// cached list of buckets from before this call.
+    /// Makes the scan find rows that were inserted late, into past minutes. A scan may skip the minutes that a cached list of the
+    /// table's buckets shows as empty. After this call, it trusts only a list that is made from now on.
     #[must_use]
     pub fn with_late_rows(mut self) -> Self {
         self.skipper.listed_since = Some(Instant::now());
@@ -92,6 +92,7 @@ impl Scan {
         // Skipping must stop at the next minute with misplaced rows, because the skipper does not see them.
         let skip_to =
             self.strays.range(minute..).next().map_or(to.minute, |(next, _)| to.minute.min(*next));
+        // Skipping is possible only at the start of a minute, and only after a read has found nothing.
         let may_skip = self.skipper.stride > 0 && after == Offset::MIN && minute < skip_to;
         let end = match self.open_to {
             Some(end) => end,
@@ -107,7 +108,7 @@ impl Scan {
 
         // All rows up to the offset `complete_to` have now been returned.
         let (rows, complete_to) = self.reader.next().await?;
-        // After an empty read, start to probe for the next minute that has rows.
+        // After an empty read, let the skipper probe for the next minute with rows, one minute at first. A stride of 0 turns it off.
         self.skipper.stride = if rows.is_empty() { 1 } else { 0 };
         if let Some(after) = complete_to {
             self.cursor = Cursor { minute, after };
@@ -165,8 +166,10 @@ pub fn whole_partitions(partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, 
     partitions.into_iter().map(|partition| (partition, Offset::MIN)).collect()
 }
 
-/// Returns the bucket ranges that hold the rows of `minute`, above each partition's floor. With a pool, they extend to the
-/// start of `end_minute`, which is otherwise ignored.
+/// Returns the bucket ranges that hold the rows of `minute`, above each partition's floor.
+///
+/// A bucket that is named after the minute is covered whole, and `end_minute` is ignored. A pool's buckets hold all minutes, so their
+/// ranges run from the start of `minute` to the start of `end_minute`.
 fn bucket_ranges(
     outbox: &Outbox,
     partitions: &[(u32, Offset)],

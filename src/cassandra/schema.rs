@@ -79,14 +79,16 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
     use TypeFamily::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
     let names = &config.columns;
     let is_number = |name: &String| name.parse::<i64>().is_ok_and(|it| it.to_string() == *name);
+    // The bucket column can always be text. It can have a numeric type too if the configured bucket names are numbers.
     let bucket_types: &[TypeFamily] = match &config.buckets {
-        // At 60,000 per minute, a bucket's name is in milliseconds since 1970, like a CQL timestamp.
+        // `Epoch` holds the format's units per minute. So these names are milliseconds since 1970, which is also a CQL timestamp.
         Buckets::Minutes(MinuteFormat::Epoch(60_000)) => &[Text, Integer, Timestamp],
         // The names for minute 0 serve as a sample of the format.
         buckets if buckets.names(0).iter().all(is_number) => &[Text, Integer],
         _ => &[Text],
     };
 
+    // The arguments are the column's name, the setting that names it, the type to create, the accepted types and its part of the key.
     let mut columns = vec![
         column(&names.topic, "topic", "text", &[Text], KeyPart::Partition),
         column(&names.partition, "partition_id", "int", &[Integer], KeyPart::Partition),
@@ -135,7 +137,8 @@ pub fn locks(config: &CassandraConfig) -> TableSpec {
     TableSpec { name, settings: Some(["lock_table", "lock_columns"]), columns }
 }
 
-/// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`.
+/// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`, each identified by `kind` and `name`.
+/// Only the lease uses `owner` and `version`, and `body` holds the column values of a parked event.
 pub fn state(config: &CassandraConfig) -> TableSpec {
     let text = |name, part| column(name, NO_SETTING, "text", &[TypeFamily::Text], part);
     let columns = vec![
@@ -150,7 +153,8 @@ pub fn state(config: &CassandraConfig) -> TableSpec {
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_state"), settings: None, columns }
 }
 
-/// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows.
+/// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows by minute and second. `page` is a random number that
+/// keeps two writes for the same second from replacing each other.
 pub fn sent(config: &CassandraConfig) -> TableSpec {
     let text = |name| column(name, NO_SETTING, "text", &[TypeFamily::Text], KeyPart::Partition);
     let number = |name, part| column(name, NO_SETTING, "bigint", &[TypeFamily::Integer], part);
@@ -214,6 +218,7 @@ impl TableSpec {
             return Err(self.primary_key_mismatch());
         }
 
+        // Sort the names (cell 0) of the partition key's columns by their position in that key (cell 3).
         let partition_columns = rows.iter().filter(|row| row.text(1) == Some("partition_key"));
         let names_by_position: BTreeMap<_, _> = partition_columns
             .filter_map(|row| Some((row.int(3)?, identifier(row.text(0)?))))

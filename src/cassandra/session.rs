@@ -100,6 +100,7 @@ impl CassandraSource {
         let outbox = &connected.outbox;
         let relay_state = connected.own_state();
         let (sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
+        // `progress.position` is the number of the first unsettled page, so everything before that page starts out as confirmed.
         let (confirmed, confirmations) =
             watch::channel(Position::new(progress.position, /* sequence */ 0));
         let (failed, failure) = oneshot::channel();
@@ -233,7 +234,8 @@ impl Session {
             sleep(self.connected.outbox.config.lease / 3).await;
             let progress = self.ledger.lock().stored_progress.clone();
             match table.renew(&self.locks, &progress).await {
-                // Only a second conflict in a row counts, because the first may be a delayed write of this relay.
+                // A renewal returns a lock that someone else holds or has just changed. Only a second such conflict in a row counts,
+                // because the first may come from an earlier write of this relay that took effect late.
                 Ok(Some(foreign_lock)) if previous_renewal_conflicted => {
                     return Failure::transient(format!(
                         "the group was taken over by {}",

@@ -168,7 +168,8 @@ pub async fn find_new_topic_starts(
             .fix("stop the group's other consumers, and try again once their locks have expired"));
         }
 
-        // The handover record lowers an offset that an earlier relay committed before it had searched for late rows.
+        // A relay commits its offsets before it has swept that far, so adopting a dropped relay's offsets could skip late rows. The
+        // *handover* record says how far that relay had swept, and `floor` lowers an offset to there. `claim` reads or creates the record.
         let handover = Handover::claim(&outbox.client, config, topic).await?;
         let adopt =
             |lock: &Lock| Some((lock.partition, handover.floor(lock.partition, lock.offset?)));
@@ -195,6 +196,8 @@ pub async fn find_new_topic_starts(
         let first_nonempty_minute =
             first_minute_with_rows(outbox, topic, partitions, oldest_minute.max(0)..recent_minute)
                 .await?;
+        // Start at the first minute with rows, or else where the search ended. The relay stays `delay` behind the current time, so it
+        // must not start later than that.
         let start_minute = first_nonempty_minute.unwrap_or(oldest_minute.max(recent_minute));
         let latest_readable_minute = minute_of(ago(config.delay));
         start.cursor = Cursor::start(start_minute.min(latest_readable_minute));
@@ -219,8 +222,9 @@ async fn describe_skipped_rows(
     start: &TopicStart,
 ) -> Option<String> {
     let mut rows = 0;
+    // The skipped rows end at the highest floor.
     let end = Cursor::at(start.floors.values().max()?.time());
-    // Scan every partition without a floor, from minute 0 of the Unix epoch.
+    // Scan all partitions from the earliest possible minute, ignoring their floors.
     let partitions = whole_partitions(0..outbox.config.partitions);
     let mut scan = Scan::new(outbox, topic, partitions, Projection::Offsets, Cursor::start(0));
     let count = async {
@@ -238,7 +242,8 @@ async fn describe_skipped_rows(
     }
 }
 
-/// Returns whether `init` may create `table`. That is always so for the relay's own tables, which no settings name.
+/// Returns whether `init` may create `table`. It may always create the relay's own tables, but the application's only with
+/// `create_table`. Only the application's tables have `settings`, because only their names are configurable.
 fn may_create(table: &TableSpec, create_table: bool) -> bool {
     create_table || table.settings.is_none()
 }

@@ -52,7 +52,8 @@ pub(super) struct Skipper {
 
 impl Skipper {
     /// Probes the first minutes of `period`, which must not be an empty range, and returns the minute at which the scan
-    /// continues. No earlier minute of the period has rows. Each partition has the offset up to which its rows are ignored.
+    /// continues. No earlier minute of the period has rows. ///
+    /// `partitions` pairs each partition number with the offset up to which its rows are ignored.
     /// `reader` is the scan's reader, which supplies the table, the topic and the consistency level.
     pub(super) async fn step(
         &mut self,
@@ -74,6 +75,7 @@ impl Skipper {
         let mut queries = Vec::new();
         let row_limit = 1;
         for minute in minutes {
+            // There is one range of offsets for each bucket that can hold rows of the minute. In a pool, it extends to `end`.
             for range in bucket_ranges(outbox, partitions, minute, end) {
                 queries.push(outbox.select(
                     Projection::Offsets,
@@ -87,7 +89,8 @@ impl Skipper {
         }
         let results = match outbox.client.run_all(&outbox.name, &queries, reader.consistency).await
         {
-            // Retry with fewer minutes. Once the stride is zero, the scan's reader takes over and splits the minute.
+            // Retry with fewer minutes. Once the stride is zero, the scan stops skipping and reads the minute itself, in smaller
+            // ranges of offsets if necessary.
             Err(failure) if self.splitter.may_split(&failure) => {
                 self.stride /= STRIDE_SHRINK_FACTOR;
                 return Ok(probed_minutes.first().copied().unwrap_or(period.start));
@@ -131,6 +134,7 @@ impl Skipper {
         {
             self.inventory = Some(Arc::clone(cached));
         }
+        // A listing is worthwhile only if the period is long, and so many minutes were empty that the stride has reached its maximum.
         if self.inventory.is_none() && probes > PROBES_TO_START_LISTING && self.stride == max_stride
         {
             match self.poll_listing(reader).await {
@@ -138,6 +142,7 @@ impl Skipper {
                 Ok(None) if probes > MAX_PROBES_WITHOUT_LISTING => {
                     return Ok((Vec::new(), period.start));
                 }
+                // The listing has failed, but the period is short enough to probe without it.
                 Err(failure) if probes <= MAX_PROBES_WITHOUT_LISTING => {
                     debug!(%failure, "cannot list the buckets");
                 }

@@ -48,7 +48,7 @@ impl Feed {
 
     /// Returns whether the row's event was skipped or is a dead letter.
     pub(super) fn is_abandoned(&self, topic: &str, row: &Row) -> bool {
-        // A scanned row has its offset in a form that sorts like the column, whereas the set has the column's own value.
+        // `abandoned` holds the UUIDs as they are stored, whereas a scan adjusts them for sorting. `convert` undoes that adjustment.
         let offset = self.outbox.offset_order.convert(row.id.offset);
         self.abandoned.contains(topic, RowId { offset, ..row.id })
     }
@@ -56,7 +56,8 @@ impl Feed {
     /// Sends a page of the leading `rows`, until they fill a quarter of the window. Returns how many rows it sent.
     async fn send_page(&mut self, topic: &str, rows: &[(&Row, Option<&[u8]>)]) -> usize {
         let commit_lsn = Lsn::new(self.progress.position);
-        // Each row becomes a `Begin`, which carries the row's own time, and an `Event`. One `Commit` ends the page.
+        // The core takes an event's time from the preceding `Begin`, and each row has its own time. So each row becomes two changes, a
+        // `Begin` and an `Event`, and one `Commit` ends the page. Cassandra has no transaction IDs, so `xid` is 0.
         let mut changes = Vec::with_capacity(2 * rows.len() + 1);
         let mut bytes = 0;
         for (ordinal, (row, headers)) in (0..).zip(rows) {
@@ -73,10 +74,13 @@ impl Feed {
                 break;
             }
         }
-        let count = changes.len() / 2;
+        let changes_per_row = 2;
+        let count = changes.len() / changes_per_row;
+
+        // The commit's position is the start of the next page.
         self.progress.position += 1;
-        let sequence = 0;
-        changes.push(Change::Commit(Position::new(self.progress.position, sequence)));
+        let index_in_page = 0;
+        changes.push(Change::Commit(Position::new(self.progress.position, index_in_page)));
 
         let reservation = loop {
             match self.window.try_reserve(bytes) {

@@ -73,14 +73,14 @@ impl Keeper {
         let confirmed = *self.confirmed.borrow();
         self.ledger.lock().take_settled(confirmed, &mut self.settled);
         if self.settled.has_late_rows {
-            // Store the new page number first, without moving the cursors. The next session removes the events that
-            // were parked beyond the stored page, to read them again. But a late row in the sent log is never read
-            // again, so its parked event would be lost.
+            // Before late rows enter the sent log, store the new page number, without moving the cursors. Otherwise, a crash could lose
+            // a late row whose event was parked. The next session deletes the parked events from the stored page on, because it expects
+            // to read their rows again, but no sweep sends a row that is already in the sent log.
             let stored = self.ledger.lock().stored_progress.clone();
             self.save(Progress { position: self.settled.progress.position, ..stored }).await?;
         }
 
-        // The write removes the rows that it has recorded, which can be some of them even if it fails.
+        // `write` removes each row from `settled.sent` once it is recorded. Even a failed write may have recorded some rows.
         let rows_before = self.settled.sent.count();
         let result = self.sent_log.write(&mut self.settled.sent).await;
         let recorded_rows = rows_before - self.settled.sent.count();

@@ -98,9 +98,10 @@ impl Ledger {
     }
 
     pub(super) fn health(&self) -> Health {
-        // A write failure takes precedence. Reads pause while the lease cannot be renewed, so theirs may be stale.
+        // A write failure takes precedence. Reading pauses while the lease cannot be renewed, so the last read failure may be outdated.
         let stall = self.write_failures.recurring().or(self.read_failures.recurring()).cloned();
         Health {
+            // Cassandra has no log position to report, so the start of the next page stands for the end of the stream.
             server_position: Position::new(self.next_page, 0),
             stall,
             reader_iterations: self.heartbeats,

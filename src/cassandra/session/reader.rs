@@ -165,13 +165,16 @@ impl Reader {
                 .get(&name)
                 .map(|it| it.cursor)
                 .unwrap_or_default();
-            // The end of a running sweep would overwrite the added period, so the request then waits for a later poll.
+            // A running sweep writes its progress when it ends, which would overwrite the requested period. So while the topic is being
+            // swept, the request is left for a later poll.
             if !self.sweeper.is_busy_with(&name) {
                 self.feed.update_topic_progress(&name, |topic| {
+                    // A request stays stored and is identified by its time. `requested_at` is the time of the last one accepted.
                     let is_new_request = topic.requested_at != request.asked_at;
                     if is_new_request {
                         topic.requested_at = request.asked_at;
-                        // Beyond the stored cursor, a row that is not recorded may be in flight rather than late.
+                        // End the sweep at the stored cursor. A later row may be missing from the sent log only because it is still in
+                        // flight, and the sweep would mistake it for a late row.
                         topic.sweep_again(request.from, request.to.min(stored_cursor));
                     }
                 });

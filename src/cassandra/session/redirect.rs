@@ -1,8 +1,15 @@
 //! Delivers the pages of a Cassandra resend whose operator has chosen another destination, such as with `--to-topic`.
 //!
-//! The events go to the core as resend orders. They bypass the source's stream, where a rejected event would be parked and
-//! hold back the live events of its key. This module therefore retries them itself, in order per key. An event is
-//! *withheld* if it must be submitted again without having failed, as behind a failed event of its key.
+//! The session's resender passes in one *page*, or batch of events, at a time. The events go to the core in messages called *orders*.
+//! They bypass the source's stream, where a rejected event would be parked and hold back the live events of its key. This module
+//! therefore retries them itself, in order per key. Each *attempt* submits the page's remaining events, and gets a result for each:
+//!
+//! | Result | What happens to the event |
+//! |---|---|
+//! | `Acknowledged` | It counts as sent |
+//! | `Rejected` | It counts as not sent, and is not retried |
+//! | `Failed` | It is submitted again, until it runs out of retries |
+//! | `Withheld` | It is submitted again. It has not failed itself, but had to wait, for example behind a failed event of its key |
 //!
 //! Keys are the hashes of ordering keys. A key has *begun* once one of its events is acknowledged. It is *omitted* if its
 //! remaining events are not sent. `ResendProgress::stopped` counts the keys that this leaves incomplete.
@@ -139,7 +146,9 @@ impl Redirect {
         page: &mut RedirectedPage,
     ) -> Result<(), Failure> {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
-        // The core refuses an event that would overtake a parked one. Only its reply to a `Watch` order names such keys.
+        // A resent event must not overtake a parked event of its key. So first send a `Watch` order for the page's keys: the core replies
+        // with those that have parked events, and from then on sends its results to `reports`. The order could also ask the core to
+        // report when a live event completes an `incomplete` key, which is not needed here.
         let (reply, watched) = oneshot::channel();
         let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =
@@ -168,7 +177,7 @@ impl Redirect {
                 ticket: self.last_ticket,
                 event: pending.event.clone(),
                 transaction: pending.transaction,
-                // The core reports such an event as rejected, without sending it.
+                // The core does not send an event of an omitted key, and reports it as rejected.
                 is_omitted: pending.key.is_some_and(|key| keys.omitted.contains_key(&key)),
             }
         });
@@ -176,7 +185,7 @@ impl Redirect {
             requested_at: request.asked_at.to_string(),
             redirect_to: request.extension.to.clone(),
             events: events.collect(),
-            // The core need not watch the live events of these keys any longer.
+            // End the watch on these keys, which was only needed to learn which of them have parked events.
             finished: ordering_keys,
             ..ResendPage::default()
         };
@@ -222,6 +231,7 @@ impl RedirectedKeys {
                 }
                 ResendResult::Failed(attempt) => {
                     let attempts = event.attempts.get_or_insert(Attempts::new(now));
+                    // Whether to give up also depends on how many of the page's events are failing.
                     let is_out_of_retries =
                         attempts.record(&attempt, failed_count, page.initial_event_count, now);
                     if is_out_of_retries {
@@ -258,7 +268,8 @@ impl RedirectedKeys {
         }
     }
 
-    /// Notes that a begun key is incomplete, unless one of its later events is acknowledged.
+    /// Adds a begun key to `rejected_keys`, the keys whose latest event was rejected. Such a key ends up incomplete, unless one of its
+    /// later events is acknowledged.
     fn on_rejected(&self, key: u64, progress: &mut ResendProgress) {
         if self.has_begun(key) && !self.omitted.contains_key(&key) {
             if progress.rejected_keys.len() < MAX_STORED_KEYS {
@@ -277,6 +288,7 @@ impl RedirectedKeys {
         }
 
         progress.rejected_keys.remove(&key);
+        // A key with parked events is not incomplete if none of its events was resent.
         if has_failed || self.has_begun(key) {
             progress.stopped += 1;
         }

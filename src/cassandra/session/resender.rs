@@ -58,6 +58,7 @@ impl Resender {
             self.current_scan = None;
             self.resume_at = None;
             self.in_flight = None;
+            // Forget which keys the previous redirected resend had started or given up on.
             self.redirect.keys = None;
         }
         self.request = request.map(Arc::new);
@@ -120,7 +121,7 @@ impl Resender {
         self.resume_at =
             request.rate.map(|rate| Instant::now() + Duration::from_secs(rows.len() as u64) / rate);
 
-        // `extension` has the options that earlier releases lack, and `to` is the other destination.
+        // `to` is the destination that the operator has chosen in place of the routed one.
         let is_redirected = request.extension.to.is_some();
         if is_redirected && !rows.is_empty() {
             let event = |row: &Row| {
@@ -133,6 +134,7 @@ impl Resender {
             };
             self.in_flight = Some(self.redirect.prepare_page(rows.iter().map(event), state));
         } else {
+            // Each event gets a header that marks it as resent, with the time of the request.
             let header =
                 pairs::encode(&[(RESENT_HEADER, Some(request.asked_at.to_string().as_bytes()))]);
             let rows_with_header = rows.iter().map(|row| (row, Some(&*header))).collect();
@@ -151,7 +153,7 @@ impl Resender {
         feed: &Feed,
     ) -> Result<Vec<Row>, Failure> {
         let (scan, selection) = self.current_scan.get_or_insert_with(|| {
-            // Late rows are those that were inserted into a minute that had already passed.
+            // `with_late_rows` keeps the scan from skipping a minute that was once found empty, but has received rows since.
             let mut scan = resend::scan(&feed.outbox, request, topic, feed.outbox.config.shard())
                 .with_late_rows();
             // A chunk has at most one second's worth of rows.
@@ -199,7 +201,8 @@ fn current_progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
     let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
     ResendProgress {
         asked_at: request.asked_at,
-        // This tells the command that the relay has read the options that earlier releases lack, such as a redirect.
+        // An older relay ignores `request.extension`, which has options such as a redirect. This flag tells the `resend` command that
+        // the running relay has understood them.
         is_extended: request.is_extended(),
         waits: None,
         ..known.unwrap_or_default()

@@ -1,8 +1,10 @@
 //! Finds and sends *late* rows, which were inserted behind the *live cursor* that reads a Cassandra topic's new rows.
 //!
 //! A *sweep* searches a period, from its `done` cursor to its `target`, for rows that are missing from the *sent log*
-//! (`pgoutbox_sent`). Each topic has one sweep per configured age, and an extra, unscheduled one, which retention can
-//! request. The session's reader drives one run of a sweep, called a *pass*, at a time:
+//! (`pgoutbox_sent`). The setting `sweeps` lists *ages*: how long after a period was read it is searched again. Each topic has one sweep
+//! per age, and an extra, unscheduled one, which retention can request.
+//!
+//! A *pass* is one run of a sweep. The session's reader drives one pass at a time, in steps that each read one *chunk* of rows:
 //!
 //! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent log.
 //! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and repeats the later rows of
@@ -31,7 +33,8 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const LATE_HEADER: &str = "pgoutbox-late";
-/// This header carries the time of the sweep, which gives a repeated event a new deduplication ID.
+/// This header carries the time of the sweep. It changes the ID by which a receiver detects duplicates, so that the receiver does not
+/// discard an event that is repeated on purpose.
 const SWEEP_HEADER: &str = "pgoutbox-sweep";
 /// After this many late rows, a pass stops searching and leaves the rest of its period to the next pass.
 const MAX_LATE_ROWS_PER_PASS: usize = 200_000;
@@ -80,7 +83,8 @@ impl Sweeper {
         let is_searching = chunk_start < pass.target;
         let scan_end = if is_searching { pass.target } else { feed.cursor(&topic) };
         let chunk = pass.scan.next(scan_end).await?;
-        let late = self.sent_log.unrecorded_in_chunk(&topic, &chunk, |_| is_searching).await;
+        let should_check_row = |_| is_searching;
+        let late = self.sent_log.unrecorded_in_chunk(&topic, &chunk, should_check_row).await;
         // After a failure, rewind so that the retry reads the same chunk.
         let late = late.inspect_err(|_| pass.scan.seek(chunk_start, projection))?;
 
@@ -100,6 +104,7 @@ impl Sweeper {
             }
         }
 
+        // The pass ends at its target, unless it must repeat the later rows of some keys up to the live cursor.
         let end = if pass.affected_keys.is_empty() { pass.target } else { feed.cursor(&topic) };
         if let Some(Pass { sweep_index, target, late, .. }) =
             self.pass.take_if(|pass| pass.scan.cursor() >= end)
@@ -123,8 +128,10 @@ impl Sweeper {
         self.pass.as_ref().is_some_and(|pass| **pass.scan.topic() == *topic)
     }
 
-    /// Gives each finished sweep its next period, which ends at the stored cursor and is due after the sweep's age. The age
-    /// counts from now rather than from the rows' own times, which also covers writers that retry after an outage.
+    /// Gives each finished sweep its next period, which ends at the stored cursor and is due after the sweep's age.
+    ///
+    /// The age counts from now rather than from the rows' own times. After an outage, the period is already old when it is read, but
+    /// the application may still be retrying its inserts, which an immediate sweep would miss.
     fn schedule(&self, feed: &mut Feed) {
         let ledger = feed.ledger.lock();
         for (name, topic) in &mut feed.progress.topics {

@@ -84,6 +84,7 @@ impl Handover {
                 continue;
             };
             let committed = progress.cursor.offset();
+            // The swept period ends where the earliest pending sweep starts.
             let swept = unswept_from(&shard_state, topic, progress).await?.offset();
             let shard_partitions =
                 (0..config.partitions).filter(|partition| partition % group.shards == shard);
@@ -117,7 +118,8 @@ impl Handover {
     }
 }
 
-/// Returns the partition of the state table and the row name under which the record is stored.
+/// Returns the partition of the state table and the row name under which the record is stored. The partition is named after the lock
+/// table, with a leading slash that sets it apart from the partitions that are named after outbox tables.
 fn record_location(
     client: &Client,
     config: &CassandraConfig,

@@ -76,6 +76,7 @@ impl LeaseRow {
 
     /// Returns the owner's process ID and host for messages, without the random suffix.
     pub fn holder(&self) -> Option<&str> {
+        // An owner has the form "pid 123 on `host` #<random number>".
         self.owner.as_deref()?.split(" #").next()
     }
 }
@@ -178,6 +179,7 @@ impl Lease {
         let owner = result.first_row_with_column("owner").and_then(|(row, index)| row.text(index));
         let version =
             result.first_row_with_column("version").and_then(|(row, index)| row.int(index));
+        // If those are the values that this batch sets, an earlier attempt took effect although its response was lost.
         let was_applied_earlier = owner == self.owner() && version == Some(self.version + 1);
         if !result.is_applied() && !was_applied_earlier {
             return Err(
@@ -222,7 +224,8 @@ pub fn is_fenced(failure: &Failure) -> bool {
     failure.error_code() == Some(FENCED)
 }
 
-/// Returns how often the holder renews a lease of this duration, whatever the event rate.
+/// Returns how often the holder renews a lease of this duration. It is at least four times per lease period, so that the lease
+/// survives a failed renewal, and at least every second, because each renewal also stores the progress.
 pub fn renewal_interval(lease: Duration) -> Duration {
     (lease / 4).min(Duration::from_secs(1))
 }

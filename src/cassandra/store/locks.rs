@@ -1,8 +1,8 @@
 //! Reads and writes the application's *lock table*, in which a relay acts as one of its group's consumers.
 //!
 //! The table has a row per consumer group, topic and partition, with a committed offset and the lock's expiry time. By
-//! holding the locks, a relay keeps out the consumers that it replaces. By committing its offsets, it lets them resume after
-//! a rollback. The relay's own safety does not depend on these locks, but on its lease in `pgoutbox_state`.
+//! holding the locks, a relay keeps out the consumers that it replaces. By committing its offsets, it lets them resume if
+//! the operator switches back to them. The relay's own safety does not depend on these locks, but on its lease in `pgoutbox_state`.
 //!
 //! `config.lock_columns` names the columns for the group, topic, partition, offset and expiry, in that order. The relay's
 //! [`Progress`] has a *cursor* for each topic, which is the point up to which it has settled the rows.
@@ -137,12 +137,13 @@ impl LockTable {
     pub async fn check_writable(&self) -> Result<(), Failure> {
         let query = Query::new(
             format!("DELETE FROM {} WHERE {} IF EXISTS", self.name.cql(), self.row_condition),
+            // These are the group, the topic and the partition.
             ["/".into(), "/".into(), Param::Int(-1)],
         );
         self.client.run(&self.name, &query, Consistency::Quorum).await.map(drop)
     }
 
-    /// The statement that deletes a group's locks for a topic.
+    /// Returns the CQL that deletes a group's locks for a topic, for an operator to run.
     pub fn delete_statement(&self, group: &str, topic: &str, partitions: &[u32]) -> String {
         use crate::cassandra::client::literal;
         let [group_column, topic_column, partition, ..] =

@@ -32,7 +32,8 @@ impl ParkedIndex {
         let mut records = BTreeMap::new();
         for (name, record) in partition.list::<ParkedRecord>(KIND).await? {
             let Some(place) = record::parse_row_name(&name) else {
-                // The row cannot be ignored, because the range deletion of a neighbor would then remove it.
+                // The row cannot be ignored. Events are deleted by the whole range of names between two events that remain in the
+                // index, so a row that the index lacks would be deleted with its neighbors.
                 return Err(Failure::definite(format!(
                     "parked event `{name}` has an invalid name in the state table"
                 )));
@@ -67,6 +68,7 @@ impl ParkedIndex {
         let bodies =
             partition.client.run_all(&partition.table, &queries, Consistency::Quorum).await?;
 
+        // Consecutive events with the same columns share one shape, which `to_event` keeps here.
         let mut cached_shape = None;
         let events = places.iter().zip(&bodies).map(|(place, result)| {
             let record = records.get(place)?;
@@ -98,7 +100,7 @@ impl ParkedIndex {
             });
         }
 
-        // The record of a halted event is only a copy of an event that is still unsettled, so it does not count.
+        // A halted event does not count as stored. It is still unsettled, and its record is only a copy for commands to show.
         for (place, record) in self.iter().filter(|(_, record)| record.fate != ParkedState::Halted)
         {
             if record.fate != ParkedState::Skipped {
@@ -107,6 +109,7 @@ impl ParkedIndex {
             }
             let may_be_redelivered = Position::of_commit(place) >= start;
             if may_be_redelivered {
+                // The core recognizes the event by `kept`, so that it does not send or store it twice.
                 content.kept.insert((place, record.id.clone()));
             }
         }

@@ -35,6 +35,7 @@ pub struct ParkedRecord {
     aggregate_id: Option<String>,
     /// The topic, partition and offset that identify the event's row in the outbox table.
     origin: Option<(String, u32, Offset)>,
+    /// The transaction ID that the event carried. Cassandra has no transactions, so its source always sets 0.
     xid: u32,
     /// When the application wrote the event.
     pub written_at: Timestamp,
@@ -184,7 +185,9 @@ impl ParkedRecord {
             letter: letter.clone(),
         });
 
-        // An event has only just become a dead letter if it still has its key, or was never sent as one.
+        // With `letter` set, the event is a dead letter, and `attempts` counts only the attempts to reach its dead-letter destination.
+        // A new dead letter still has its key, or has no such attempt yet. It gets that destination and loses its key, so that the key's
+        // later events do not wait for it.
         let is_new_dead_letter = self.key.is_some() || *attempts == 0;
         if is_new_dead_letter && let Some(letter) = letter {
             self.key = None;
@@ -255,12 +258,14 @@ impl ParkedRecord {
     /// Returns whether the filter selects this event. The caller must check the filter's table.
     /// The filter's `to` names a sink or destination, and its `cause` is an error code.
     pub(super) fn is_selected(&self, filter: &ParkedFilter) -> bool {
+        // `held` only lists events in the relay's memory, and is not a condition.
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let code = self.refusal.as_ref().and_then(|refusal| refusal.code.as_ref());
         let matches_key = |key: &String| {
             self.aggregate_id.as_ref() == Some(key) || self.key_text().as_ref() == Some(key)
         };
-        // The name can be that of a sink, a destination, or either half of a RabbitMQ destination.
+        // The name can be that of a sink or a destination. It can also be the exchange or the routing key of a RabbitMQ destination,
+        // which is stored as "exchange X, routing key Y".
         let matches_destination = |name: &String| {
             self.sink.as_ref() == Some(name)
                 || self.destination == *name
