@@ -182,6 +182,7 @@ pub fn main() -> ExitCode {
     }
 
     let cli = Cli::parse();
+    // A trial and the text report of `check` log less by default, because a person reads their own output instead.
     let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_trial());
     let prints_check_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
     report_outcome(log::init(is_trial, prints_check_report).and_then(|()| match cli.command {
@@ -284,6 +285,7 @@ mod tests {
 
     #[test]
     fn an_id_may_begin_with_a_hyphen() {
+        // `-V1St` and `--V1` are event IDs, which must not be mistaken for options.
         for line in ["show -V1St", "show -c a.yaml --V1", "skip --id -V1St --reason old"] {
             let words = ["pgoutbox", "parked"].into_iter().chain(line.split(' '));
             assert!(Cli::try_parse_from(words).is_ok(), "{line}");

@@ -72,6 +72,7 @@ impl Teardown {
                 }
             }
 
+            // Count the parked events and dead letters. A stored event's `fate` is its state.
             let records = ParkedIndex::read(&relay, &self.config.event_table).await?.records;
             let undelivered = records
                 .values()
@@ -100,12 +101,14 @@ impl Teardown {
 
     /// Records how far the group has swept, and then deletes its state. This can be repeated after an interruption.
     pub async fn execute(&self) -> Result<(), Failure> {
-        // The handover record lets a later relay of this group resume the sweeps.
+        // A *handover* record outlives the group. If the group is set up again, it starts from the swept offsets in that record, and
+        // so misses no late row.
         for topic in self.group.topics.keys() {
             Handover::record_swept_offsets(&self.client, &self.config, &self.group, topic).await?;
         }
         for relay in self.registry.relay_states(&self.group) {
-            // The deletion is fenced if a running relay renews its lease first, so repeat it until the lease is gone.
+            // `destroy` deletes the shard's whole state, provided that the lease still equals `row`. It fails as *fenced* if a running
+            // relay has renewed the lease meanwhile, so repeat it until the lease is gone.
             while let Some(row) = LeaseRow::read(&relay).await? {
                 match Lease::for_takeover(relay.clone(), &row).destroy().await {
                     Err(failure) if !is_fenced(&failure) => return Err(failure),

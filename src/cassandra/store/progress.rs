@@ -63,8 +63,8 @@ pub struct ResendProgress {
     /// Where the resend was when it was canceled. After this cursor, it only completes the keys that it has started.
     pub canceled_at: Option<Cursor>,
     pub ended_at: Option<Timestamp>,
-    /// Whether the relay has read options of the request that earlier releases lack, such as `--only`. Those releases drop
-    /// this field, which lets the command detect them.
+    /// Whether the relay has read the request's extended options, such as `--only`. A relay of an older release supports neither those
+    /// options nor this field, so the `resend` command can tell from `false` that its request was not understood.
     pub is_extended: bool,
 
     // The remaining fields are used only by a resend to another destination.
@@ -76,7 +76,7 @@ pub struct ResendProgress {
     pub left_out: u64,
     /// The failure that currently stalls the resend, if any.
     pub waits: Option<String>,
-    /// How many keys have stopped before their newest event.
+    /// The number of incomplete keys, whose resend stopped before their newest event.
     pub stopped: u64,
     /// The hashes of the keys whose remaining events are not sent. The flag is `true` if an event of the key kept failing,
     /// and `false` if the key has parked events.
@@ -164,6 +164,7 @@ mod tests {
     #[test]
     fn a_requested_sweep_includes_an_unfinished_one() {
         let mut topic = TopicProgress::new(String::new(), Cursor::start(0));
+        // No sweep runs between the requests, so each one widens the extra sweep to span all minutes requested so far.
         for (from, to, expected) in [(5, 7, sweep(5, 7)), (6, 9, sweep(5, 9)), (1, 2, sweep(1, 9))]
         {
             topic.sweep_again(Cursor::start(from), Cursor::start(to));

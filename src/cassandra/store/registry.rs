@@ -24,6 +24,7 @@ const STATE_FORMAT_VERSION: u32 = 1;
 // These are the values of the state table's `kind` column for the registry's rows.
 const GROUP_KIND: &str = "group";
 const TOPIC_KIND: &str = "topic";
+/// A row of this kind has the time up to which retention has deleted a topic's rows.
 const CLEANED_KIND: &str = "cleaned";
 
 #[derive(Clone, Debug)]
@@ -77,6 +78,7 @@ impl Registry {
                 ))
                 .fix("run the pgoutbox version that wrote it, or a later one"));
             }
+            // A topic's row is named "<generation>/<topic>", so the prefix selects this group's topics.
             let prefix = format!("{generation}/");
             let group_topics = topics.iter().filter_map(|(key, start)| {
                 Some((key.strip_prefix(&prefix)?.to_owned(), start.clone()))
@@ -121,8 +123,9 @@ impl Registry {
         topic: &str,
         start: &TopicStart,
     ) -> Result<(), Failure> {
+        let expected_start = None;
         self.partition
-            .compare_and_set(TOPIC_KIND, &group.topic_key(topic), None, start)
+            .compare_and_set(TOPIC_KIND, &group.topic_key(topic), expected_start, start)
             .await
             .map(drop)
     }

@@ -18,8 +18,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::ResendTarget;
 
-/// The `kind` of a resend's rows. The request has the empty name, and its extension is named after the request's time.
+/// The `kind` of a resend's rows. One row has the request. Its [`ResendExtension`] is in another, named after the request's time.
 const RESEND_KIND: &str = "resend";
+const REQUEST_ROW_NAME: &str = "";
 /// The `kind` of the sweep requests, each of which is named after its topic.
 const SWEEP_KIND: &str = "sweep";
 
@@ -44,11 +45,13 @@ pub struct ResendRequest {
     pub extension: ResendExtension,
 }
 
-/// The options of a resend that earlier releases lack. If any is set, they are stored in a second row together with the
-/// request's `from`. An earlier release then finds a request without topics, and sends nothing instead of ignoring them.
+/// The options of a resend that a relay of an older release does not know.
+///
+/// Such a relay must not run the resend without these options. So if any is set, they are stored in a second row, and the request's
+/// topics (`from`) move there too. An older relay then finds a request without topics, and sends nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ResendExtension {
-    /// Omits the later rows of the selected keys.
+    /// Whether to resend only the selected rows (`--only`). By default, the later rows of their keys are resent too.
     pub only: bool,
     /// The destination that replaces the routed one, if any.
     pub to: Option<ResendTarget>,
@@ -77,7 +80,7 @@ pub struct SweepRequest {
 impl ResendRequest {
     /// Reads the latest request, finished or not, without its extension.
     pub async fn read(relay: &StatePartition) -> Result<Option<Self>, Failure> {
-        relay.get(RESEND_KIND, "").await
+        relay.get(RESEND_KIND, REQUEST_ROW_NAME).await
     }
 
     /// Reads the latest request with its extension. Returns `None` if there is none, or `progress` shows that it has ended.
@@ -86,6 +89,7 @@ impl ResendRequest {
         progress: &Progress,
     ) -> Result<Option<Self>, Failure> {
         let mut request = Self::read(relay).await?.filter(|it| it.is_unfinished(progress));
+        // If the request has an extension, its topics are in the extension's row.
         if let Some(request) = &mut request
             && request.from.is_empty()
         {
@@ -111,17 +115,17 @@ impl ResendRequest {
         if let Some(old) = old {
             relay.remove(RESEND_KIND, &old.asked_at.to_string()).await?;
         }
-        relay.compare_and_set(RESEND_KIND, "", old, &stored).await
+        relay.compare_and_set(RESEND_KIND, REQUEST_ROW_NAME, old, &stored).await
     }
 
-    /// Cancels this request. `force` also removes its topics, which ends the resend without completing the started keys.
-    /// Returns `false` if this is no longer the stored request.
+    /// Cancels this request. The relay then only finishes the keys of which it has already resent a row. `force` also removes the
+    /// request's topics, which ends the resend at once. Returns `false` if this is no longer the stored request.
     pub async fn cancel(&self, relay: &StatePartition, force: bool) -> Result<bool, Failure> {
         let from = if force { BTreeMap::new() } else { self.from.clone() };
         let is_canceled = relay
             .compare_and_set(
                 RESEND_KIND,
-                "",
+                REQUEST_ROW_NAME,
                 Some(self),
                 &Self { is_canceled: true, from, ..self.clone() },
             )

@@ -3,8 +3,8 @@
 //! A row that is missing from the log is unprocessed, so the search for late rows sends it, and retention keeps it.
 //!
 //! An *entry* identifies an outbox row by its offset, a time-based UUID, and its partition number. A *record* is a row of
-//! the log, with entries of one second. Each record gets a random `page` in its primary key, so no write replaces another,
-//! and writes need no fencing. Minutes are counted from 1970.
+//! the log, with entries of one second. The primary key ends with `page`, which is a random number, so no write replaces another.
+//! Even a write from an instance that has lost its lease is therefore harmless. Minutes are counted from 1970.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

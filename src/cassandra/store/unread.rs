@@ -2,7 +2,8 @@
 //! first shard's partition of the relay's state table.
 //!
 //! A *bucket* is a Cassandra partition of the outbox table. The relay queries only the buckets in which the configuration
-//! expects rows, so the audit lists the table's buckets to find the rows that are never read.
+//! expects rows, so the audit lists the table's buckets to find the rows that are never read. Most audits list only the buckets with
+//! recent rows, whereas a *full* audit lists all of them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,8 +18,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::lag::UnreadStatus;
 
-/// The value of the state table's `kind` column for the result. There is only one such row, and its name is empty.
+// These are the values of the state table's `kind` and `name` columns for the single row that holds the result.
 const KIND: &str = "unread";
+const ROW_NAME: &str = "";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct UnreadBuckets {
@@ -26,7 +28,7 @@ pub struct UnreadBuckets {
     pub scope: String,
     /// When the last audit that ran to its end began, or `None` if none has.
     pub checked_at: Option<Timestamp>,
-    /// When the last full audit began, which also covers old rows. `None` means that the next audit must be a full one.
+    /// When the last full audit began. `None` means that the next audit must be a full one.
     pub listed_at: Option<Timestamp>,
     pub buckets: BTreeSet<StrayBucket>,
 }
@@ -41,7 +43,7 @@ pub struct StrayBucket {
 
 impl UnreadBuckets {
     pub async fn read(state_partition: &StatePartition) -> Result<Option<Self>, Failure> {
-        state_partition.get(KIND, "").await
+        state_partition.get(KIND, ROW_NAME).await
     }
 
     /// Stores this result in place of `old`. Does nothing if another audit has replaced `old` meanwhile.
@@ -50,7 +52,7 @@ impl UnreadBuckets {
         state_partition: &StatePartition,
         old: Option<&Self>,
     ) -> Result<(), Failure> {
-        state_partition.compare_and_set(KIND, "", old, self).await.map(drop)
+        state_partition.compare_and_set(KIND, ROW_NAME, old, self).await.map(drop)
     }
 
     /// Summarizes the result for the relay's status.

@@ -76,7 +76,7 @@ impl AbandonedRows {
 }
 
 impl ParkedStore {
-    /// Reads the index, and removes the copies of events that halted an earlier session.
+    /// Reads the index, and removes the records of halted events. Those events were never settled, so the source reads them again.
     pub async fn open(lease: &Arc<Mutex<Lease>>, table: &TableConfig) -> Result<Self, Failure> {
         let state_partition = lease.lock().await.partition.clone();
         let index = ParkedIndex::read(&state_partition, table).await?;
@@ -86,8 +86,8 @@ impl ParkedStore {
         Ok(store)
     }
 
-    /// Removes the waiting events of `topics` from `page` on, which is the first unsettled page. The new session reads
-    /// those rows again. An earlier event of the same key may be among them, and would otherwise queue behind these events.
+    /// Removes the waiting events of `topics` from `page` on, which is the first unsettled page. The new session reads all rows of
+    /// those pages again, under higher page numbers. If the stored events stayed, an older row of the same key would queue behind them.
     ///
     /// Returns the page number at which the session starts, which is above those of all stored events.
     pub async fn remove_unsettled_from(
@@ -158,6 +158,7 @@ impl ParkedStore {
                         events: places.len().saturating_sub(dead.len()),
                         barrier: None,
                     },
+                    // `Fenced` tells the core to end the session, whatever has caused the failure.
                     Err(error) => StoreAnswer::Fenced(error.into_failure()),
                 },
                 StoreJob::RecordRejection(place, refusal) => {
@@ -201,8 +202,10 @@ impl ParkedStore {
                 continue;
             }
 
-            // The copy of a halted event takes on the new route and state. A parked event can only become dead or
-            // skipped, and those two states are kept.
+            // If the event is already stored, the record's current state decides what changes:
+            // - A halted record takes the event's route and state.
+            // - A parked record takes the event's state only if that is dead or skipped.
+            // - A dead or skipped record keeps its state.
             let updated = self.prepare_update(event.place, |record| {
                 if record.fate == ParkedState::Halted {
                     record.assign(Assignment::of(event));
@@ -263,7 +266,7 @@ impl ParkedStore {
         dead: &[(Place, Refusal)],
     ) -> Result<(), WriteError> {
         let written = dead.iter().filter_map(|(place, refusal)| {
-            // An event that has yet to reach its dead-letter destination keeps waiting.
+            // `letter` is set if the event has yet to reach its dead-letter destination. It then keeps waiting.
             let new_state = if refusal.letter.is_none() { Some(ParkedState::Dead) } else { None };
             self.prepare_rejection(*place, refusal, new_state)
         });
@@ -315,6 +318,7 @@ impl ParkedStore {
             return Ok(places);
         }
 
+        // A retry applies to every queue that contains a selected event, and starts at the head of that queue.
         let selected: HashSet<Place> =
             self.index.selected(&filter).map(|(place, _)| place).collect();
         let queues = self.index.queues(ParkedRecord::is_waiting).into_iter();
@@ -383,8 +387,8 @@ impl ParkedStore {
             let mut failures = 0;
             loop {
                 let mut lease = self.lease.lock().await;
-                // The lease keeps a batch pending until its outcome is known. So this batch is queued only once, after any
-                // earlier one has completed, and a retry only flushes.
+                // The lease holds one pending batch: `queue` sets it, and `flush` sends it and keeps it until its outcome is known. So
+                // first flush any earlier batch, and then queue this one. It is queued only once, because a retry's flush sends it again.
                 let mut result = lease.flush().await;
                 if result.is_ok()
                     && let Some(batch) = unqueued_batch.take()
