@@ -21,6 +21,9 @@ fn import_text(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError>
 /// The `file` argument for a text that was not read from a file. Its errors show no path.
 const NO_FILE: Option<&Path> = None;
 
+/// The `file` argument of `Config::parse` for a configuration without a path.
+const NO_CONFIG_FILE: Option<PathBuf> = None;
+
 /// The options of a small connector.
 const BASE_OPTIONS: [(&str, &str); 9] = [
     ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
@@ -109,7 +112,7 @@ fn imported_examples_are_valid_and_contain_no_secrets() {
     for name in EXAMPLES {
         let yaml = import_example(name);
         assert!(!yaml.contains("hunter2"), "{name}");
-        let read = Config::parse(&yaml, NO_FILE, &dummy_env);
+        let read = Config::parse(&yaml, NO_CONFIG_FILE, &dummy_env);
         assert!(read.is_ok(), "{name}: {}\n{yaml}", read.unwrap_err());
     }
 }
@@ -136,11 +139,12 @@ fn imported_connectors_match_their_equivalent_configurations() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let yaml = import_text(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap().yaml;
-        let imported = Config::parse(&yaml, NO_FILE, &dummy_env).map_err(|error| error.to_string());
+        let imported =
+            Config::parse(&yaml, NO_CONFIG_FILE, &dummy_env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
         let expected = fs::read_to_string(&file).unwrap();
         // The equivalent configuration is parsed without a file path or environment variables.
-        let mut expected = Config::parse(&expected, NO_FILE, &|_| None).unwrap();
+        let mut expected = Config::parse(&expected, NO_CONFIG_FILE, &|_| None).unwrap();
 
         // Debezium has no equivalent of `headers_from`.
         for route in &mut expected.routes {
@@ -248,8 +252,8 @@ fn oauth_and_aws_iam_logins_are_imported() {
         options.push(("database.hostname", "db"));
         let yaml = import_minimal_connector(&options).unwrap();
         assert!(!yaml.contains("hush"), "{yaml}");
-        let config =
-            Config::parse(&yaml, NO_FILE, &dummy_env).map_err(|error| format!("{error}\n{yaml}"));
+        let config = Config::parse(&yaml, NO_CONFIG_FILE, &dummy_env)
+            .map_err(|error| format!("{error}\n{yaml}"));
         let (_name, sink) = config.unwrap().sinks.remove(0);
         let SinkConfig::Kafka(kafka) = sink else { panic!("{yaml}") };
         kafka.tokens.unwrap()
@@ -312,7 +316,7 @@ fn unlimited_retention_of_new_topics_is_imported() {
         ("topic.creation.default.retention.ms", "-1"),
     ]);
     let yaml = import_text(&connector, NO_FILE).unwrap().yaml;
-    let config = Config::parse(&yaml, NO_FILE, &dummy_env).unwrap();
+    let config = Config::parse(&yaml, NO_CONFIG_FILE, &dummy_env).unwrap();
     let Some((_, SinkConfig::Kafka(kafka))) = config.sinks.first() else { panic!("{yaml}") };
 
     let topics = kafka.create_topics.as_ref().unwrap();

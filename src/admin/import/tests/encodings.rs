@@ -11,7 +11,7 @@ use crate::schema::{Framing, IdType};
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
     // Every environment variable has the value `a:1`, which is also valid as `host:port`. Only the `PGOUTBOX…` variables are unset.
     let imported = import_text(&connector_json(options), NO_FILE).unwrap();
-    let config = Config::parse(&imported.yaml, NO_FILE, &|name| {
+    let config = Config::parse(&imported.yaml, NO_CONFIG_FILE, &|name| {
         (!name.starts_with("PGOUTBOX")).then(|| "a:1".to_owned())
     })
     .unwrap();
