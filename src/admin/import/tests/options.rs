@@ -16,7 +16,8 @@ fn import_output(extra_options: &[(&str, &str)]) -> String {
     let file_path = None;
     let Imported { yaml, summary } =
         import_text(&connector_json(extra_options), file_path).unwrap();
-    Config::parse(&yaml, file_path, &dummy_env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
+    let config_path = None;
+    Config::parse(&yaml, config_path, &dummy_env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     format!("{yaml}{summary}")
 }
 

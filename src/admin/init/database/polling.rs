@@ -130,7 +130,7 @@ impl Init<'_> {
         let builder =
             IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout).await?;
         builder.build(table, &index).await?;
-        // Record that a trial has created the index, so that it can be told apart from the application's indexes.
+        // Record that a trial has created the index, so that `pgoutbox drop` removes it with the trial.
         if self.context.config.source.trial.is_some() {
             builder.label_as_trial(table, &index).await?;
         }
