@@ -84,14 +84,14 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
 
 impl AuditArgs {
     async fn audit(&self, config: &Config) -> Result<(), Failure> {
-        // `WHY` is the placeholder in the printed fix, so it was pasted without filling in a reason.
+        // A failed audit suggests `--accept --reason WHY`. Reject that placeholder, in case the user has pasted the command unchanged.
         if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
             return Err(Failure::configuration("a reason is required to accept rows")
                 .fix("give a reason, such as `--reason 'imported history'`"));
         }
 
-        // These combinations get past clap, which waives a required option if another option conflicts with it, as
-        // `--resend` does with `--accept`.
+        // clap does not enforce `requires` if the required option conflicts with one that was given. `--resend` conflicts with
+        // `--accept`, so clap allows `--resend --reason TEXT` and `--accept --only`.
         if self.reason.is_some() && !self.accept {
             print_note("warning: `--reason` has no effect without `--accept`");
         }
@@ -119,7 +119,7 @@ impl AuditArgs {
         if remaining == 0 {
             return Ok(());
         }
-        // The stored list holds at most `MAX_UNACCOUNTED` rows.
+        // The stored list holds at most `MAX_UNACCOUNTED` rows. If it is full, the tables may have more.
         let bound = if remaining >= MAX_UNACCOUNTED { "at least " } else { "" };
         let message = format!(
             "{bound}{} without a receipt may be undelivered",
@@ -131,6 +131,8 @@ impl AuditArgs {
 
     /// Scans all tables, prints the unaccounted rows, and returns their number.
     async fn scan_and_list(&self, audit: &mut Audit) -> Result<usize, Failure> {
+        // The scan returns how many rows it has compared with their receipts, and a note for each table that it did not scan in full.
+        // It stores the unaccounted rows in the database, from where `findings` reads them.
         let (compared, omitted_table_notes) = audit.run().await?;
         let rows = audit.findings().await?.list_unaccounted().await?;
         if self.json {
@@ -179,12 +181,14 @@ impl AuditArgs {
             print_note("no unaccounted rows are listed");
             return Ok(unselected_count);
         }
-        // A resend compares a `char(n)` ID without its padding, so pass both forms.
+        // An ID from a `char(n)` column is padded with spaces, but a resend compares it without them. Pass each ID both as it is
+        // listed and trimmed.
         let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
 
-        // Identify the rows under the current names of their tables.
+        // IDs can repeat across tables, so the resend also gets the exact rows. This call looks up the current name of each row's table,
+        // which may have been renamed since the row was listed.
         let rows = audit.select_for_resend(&selected).await?;
         ResendArgs::for_audit(ids, self.only, self.url.clone())
             .with_rows(rows)
@@ -204,7 +208,7 @@ impl AuditArgs {
     /// Returns the listed rows that `--id` and `--table` select, and the number of the others. Fails if a given ID or table
     /// matches no row.
     async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
-        // This first takes the rows that are accounted for by now off the list.
+        // A listed row may have got its receipt since the last audit. The recheck removes such rows, and returns the rest.
         let listed = audit.recheck_unaccounted().await?;
         if listed.len() >= MAX_UNACCOUNTED {
             print_note(&format!(
@@ -213,6 +217,7 @@ impl AuditArgs {
         }
 
         let is_selected = |row: &UnaccountedRow| {
+            // `--table` may omit the schema.
             let is_named =
                 |name: &String| row.table == *name || row.table.ends_with(&format!(".{name}"));
             self.table.as_ref().is_none_or(is_named)

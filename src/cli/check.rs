@@ -68,7 +68,8 @@ async fn fetch_relay_problems(config: &Config) -> Vec<Problem> {
         return Vec::new();
     };
 
-    // Another relay may be listening at this address. Only a Cassandra relay has a group, and a polling one has no slot.
+    // Another relay may be listening at this address, so compare its name, consumer group and slot with the configuration.
+    // With PostgreSQL, both groups are `None`. The slot is compared only if the relay reports one, which a polling relay does not.
     let slot = config.source.postgres().and_then(|it| it.slot.as_ref());
     let is_configured_relay = status.name == config.name
         && status.relay.group.as_deref() == config.source.group()

@@ -72,7 +72,7 @@ fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
     // Each table's name and configured retention period, where `None` keeps its rows forever.
     let periods: Vec<(String, Option<Duration>)> = match &config.source {
         SourceConfig::Postgres(source) => {
-            // The source lists logical messages like tables, but with an empty schema. They have no rows to delete.
+            // An entry with an empty schema is not a table. It configures events from `pg_logical_emit_message`, which leave no rows.
             let tables = source.table_configs().filter(|table| !table.schema.is_empty());
             let name_and_period = |table: &TableConfig| {
                 let period = table.retention.as_ref().map(|retention| retention.keep);
@@ -128,6 +128,7 @@ impl CleanArgs {
         let mut last_shown_at = Instant::now();
         let mut observe = |event: CleanEvent<'_>| {
             match event {
+                // A dry run has found that the role lacks a privilege that the real run needs.
                 CleanEvent::Denied(failure) => {
                     print_note(&format!(
                         "{failure}; fix: {}",
@@ -197,6 +198,7 @@ impl CleanArgs {
     /// Formats a table's result: what was deleted, which old rows had to be kept, and which partitions were in use.
     fn report_lines(&self, report: &CleaningReport) -> Vec<StatusLine> {
         let mut lines = vec![self.deleted_line(report)];
+        // These rows are old enough to delete, but are still needed. `by` says what needs them, such as a relay that is behind.
         for held in &report.held_back {
             let text = format!("{} by {}; fix: {}", counted(held.rows, "row"), held.by, held.fix);
             lines.push(StatusLine::new("held back", text).with_tone(Tone::Warning));

@@ -83,9 +83,9 @@ pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
 /// Prints the effective configuration with its secrets redacted.
 fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
-    // First reject the settings that a client library cannot parse. Such a value may have a password anywhere, which
-    // redaction could miss.
-    if let Some((_, failure)) = client_errors(&config).into_iter().next() {
+    // Print nothing if a client library cannot parse one of its settings, such as the database URL. The password in a malformed value
+    // cannot be located reliably, so it might escape redaction.
+    if let Some((_setting, failure)) = client_errors(&config).into_iter().next() {
         return Err(failure);
     }
     io::stdout().write_all(config.redacted_yaml.as_bytes()).map_err(output_failure)?;
@@ -119,7 +119,7 @@ fn run_tests(
     files: &[PathBuf],
     json: bool,
 ) -> Result<ExitCode, Failure> {
-    // The configuration may lack secrets, but not a value on which routing depends.
+    // The tests must run without secrets, so an unset variable or a missing file is an error only if routing needs its value.
     let config = route_test::routing_config(Inspection::load(path, *shard)?)
         .map_err(|error| error.in_file(Some(path)))?;
 

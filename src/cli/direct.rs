@@ -37,8 +37,8 @@ use crate::report::finding::Finding;
 /// The minimum time between two lines that report the number of delivered events.
 const COUNT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-// These options take the place of a configuration file's sink, table, slot and mode. Each requires the argument group
-// `direct`, which is `--url` for `run`, and `--example` for `init`.
+// These options take the place of a configuration file's sink, table, slot and mode. `run` and `init` both include them.
+// `requires = "direct"` names a clap argument group, and makes an option valid only with `run --url` or `init --example`.
 /// What a file would say, beside the database's URL.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DirectArgs {
@@ -104,7 +104,7 @@ pub(super) struct DiscoveredSetup {
     layout: TableLayout,
     /// The warning for a payload column that refers to large objects instead of holding the payload.
     payload_warning: Option<Finding>,
-    /// For `init --example`, this describes the relay that is already stored under the file's `slot`, if there is one.
+    /// The description of a relay in the database that has the same name as the generated one. Only `init --example` looks for it.
     existing_relay: Option<String>,
 }
 
@@ -134,14 +134,16 @@ impl DiscoveredSetup {
         let database = RedactedUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
 
-        // A trial without `--slot` can fall back to a preview, which only queries the table. That also works through a
-        // connection pooler and on a standby server.
+        // A trial without `--slot` can fall back to a *preview*, which reads the table with plain queries and writes nothing.
+        // A preview therefore works on a standby server and, like polling, through a connection pooler such as PgBouncer.
         let may_preview = purpose == Purpose::Trial && options.slot.is_none();
         let may_be_pooled = options.poll || may_preview;
         let settings = Settings { password, may_be_pooled, ..settings };
         let sink = CommandLineSink::from_options(&options)?;
 
-        let catalog = Catalog::open(&settings, may_preview).await?;
+        let accepts_standby = may_preview;
+        let catalog = Catalog::open(&settings, accepts_standby).await?;
+        // `SourceMode::Table` is polling. A polling relay has no replication slot, but its `slot` setting still serves as its name.
         let mode = if options.poll { SourceMode::Table } else { SourceMode::Wal };
         let slot = catalog.default_name(&settings.dbname, mode).await?;
         let existing_relay = match purpose {
@@ -161,6 +163,7 @@ impl DiscoveredSetup {
             database,
             sink,
             wal_failure: catalog.replication_failure.clone(),
+            // The remaining fields are the defaults for a database without an outbox. `find_table` replaces them if it finds one.
             table: "public.outbox".to_owned(),
             columns: Vec::new(),
             publication: "pgoutbox".to_owned(),
@@ -171,7 +174,7 @@ impl DiscoveredSetup {
         Ok(setup)
     }
 
-    /// Decides how the trial reads. On a terminal, this asks for consent to create a table or to use a guessed mapping.
+    /// Decides how the trial reads. On a terminal, this asks for consent to create a table, or to use column roles that were guessed.
     /// `existing` is the choice of `--existing` to send or skip the rows that are already in the table.
     pub(super) async fn plan(
         &self,
@@ -206,7 +209,7 @@ impl DiscoveredSetup {
     }
 }
 
-/// Fails for `--existing send` without a stored position, because nothing could track the backfill.
+/// Rejects `--existing send` if no `slot` is configured. Such a relay stores no state, so it could not record a backfill's progress.
 pub(super) fn require_slot_for_backfill(
     source: &PostgresConfig,
     existing: Option<ExistingRowsAction>,

@@ -27,7 +27,7 @@ impl AuditArgs {
             return Err(Failure::configuration("`--table` needs PostgreSQL"));
         }
 
-        // The audit covers a *group*, which is a relay with all its shards. Its `lines` summarize one bucket each.
+        // The audit covers a *group*, which is a relay with all its shards. It keeps a list of the unread rows that it finds.
         let mut audit = GroupAudit::run(config, source).await?;
         self.show_buckets(&audit)?;
         if self.accept {
@@ -42,17 +42,20 @@ impl AuditArgs {
         while self.resend
             && let Some(plan) = audit.plan(self.only).await?
         {
+            // `audit.resends` stores the request for the running relay. Once that has sent the rows, they are taken off the list.
             resend.execute_plan(&audit.resends, config, &plan).await?;
             audit.settle_resent_rows(&plan.request).await?;
         }
 
+        // `lines` returns one summary for each bucket that still has unread rows.
         let remaining = audit.lines();
         if remaining.is_empty() {
             return Ok(());
         }
-        // `rows` counts only the rows with a time-based offset. The others can be neither resent nor accepted.
+        // `bucket.rows` counts only the rows with a time-based offset. The others can be neither resent nor accepted.
         let has_resendable_rows = remaining.iter().any(|bucket| bucket.rows > 0);
         let fix = if has_resendable_rows && self.resend {
+            // A row can be resent only after the cursor of every shard has moved past its offset, so these rows are too new.
             format!("once all relays of the group have passed their offsets: `{AUDIT} --resend`")
         } else if has_resendable_rows {
             format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")

@@ -3,6 +3,9 @@
 //! `init --example` prints the YAML with its comments, and a trial parses it. This module also builds the commands that
 //! repeat the user's options in hints. Neither the YAML nor a command contains a password.
 //!
+//! A [`DiscoveredSetup`] holds the options and what was found in the database. The YAML is built from [`Node`] values, and
+//! `Mapping::of(key, value)` is a YAML map with one entry. The module `mapping`, in contrast, maps guessed columns to their roles.
+//!
 //! A [`TableLayout`] says whether the table's columns have their default names (`Standard`), have roles that were `Guessed`
 //! from their names, or allow no guess (`Unmapped`). It is `Unknown` if `--table` is a pattern or does not exist yet.
 
@@ -54,13 +57,15 @@ impl DiscoveredSetup {
         let source =
             render(&Mapping::of("source", Mapping::of("postgres", self.postgres_settings())));
 
-        // A route to standard output has the same form as one to Kafka.
+        // The route is built by a sink. Standard output takes the same route settings as Kafka, so a Kafka sink with an empty
+        // address stands in for it. That stand-in is not written to `sinks`.
         let fallback = CommandLineSink::kafka(default_kafka.unwrap_or_default());
         let sink = self.sink.as_ref().unwrap_or(&fallback);
         let has_sink = self.sink.is_some() || default_kafka.is_some();
 
         let route = match &self.layout {
             TableLayout::Guessed(guess) => mapping::route(guess, sink),
+            // A file without `sinks` and `routes` prints its events through the default route.
             _ if !has_sink => return source,
             _ => {
                 let mut route = sink.destination("outbox.event.${aggregate_type}");
@@ -128,6 +133,7 @@ impl DiscoveredSetup {
             TableLayout::Unknown => return (Vec::new(), Node::from(&*self.table)),
             TableLayout::Missing => MISSING_TABLE_COMMENT.to_owned(),
             TableLayout::Standard { event_type: None } => format!("Columns: {columns}."),
+            // Only the event type's column lacks a default name, so the entry must name it.
             TableLayout::Standard { event_type: Some(column) } => {
                 let mut table = Mapping::of("table", name);
                 table.set("columns", Mapping::of("event_type", escape_references(column)));
@@ -155,7 +161,7 @@ impl DiscoveredSetup {
 
     /// Returns the configuration for a trial. Without `--slot` and `--poll`, it uses a temporary slot and stores no position.
     pub(super) fn trial_config(&self) -> Result<Config<PostgresConfig>, Failure> {
-        // The YAML refers to its secrets as `${env:NAME}`. These values stand in for the environment.
+        // The YAML refers to its secrets as `${env:NAME}`. These pairs of a variable's name and value stand in for the environment.
         let secrets = [
             self.database.password.clone().map(|it| (self.database.password_variable, it)),
             self.sink.as_ref().and_then(|it| it.secret.clone()),
@@ -176,9 +182,11 @@ impl DiscoveredSetup {
         let mut config =
             config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))?;
 
-        // An ordinary trial reads as its `mode` and `slot` say. Planning may later choose a read-only source instead.
+        // `Ordinary` makes the trial follow its `mode` and `slot` settings like a configured relay. `admin::trial::plan` may later
+        // replace that with a read-only method, such as only querying the table.
         config.source.trial = Some(TrialSource::Ordinary);
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
+            // The YAML always names a slot. The user has not asked for one, so remove the name to get a temporary slot.
             config.source = config.source.without_stored_state(TrialSource::Ordinary);
         }
         Ok(config)
@@ -213,7 +221,7 @@ impl DiscoveredSetup {
         }
         command += &shell::command(words);
 
-        // The sink quotes its own option, which may have a variable for the shell to expand.
+        // The sink's option is already quoted. Quoting it again would keep the shell from expanding `--webhook "$WEBHOOK_URL"`.
         let mut quoted_parts = vec![command];
         quoted_parts.extend(sink.as_ref().map(CommandLineSink::argument));
         if options.poll {

@@ -9,7 +9,9 @@ use crate::admin::import::yaml::{Mapping, Node};
 use crate::config::escape_references;
 use crate::outbox::Role;
 
-/// Builds the table's entry in the `tables` setting. The caller must have escaped any `${` in `name`.
+/// Builds the table's entry in the `tables` setting.
+///
+/// In a configuration file, `${` starts a reference such as `${env:NAME}`. The caller must have escaped `name` with `escape_references`.
 pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
     let mut table = Mapping::of("table", name);
     let mut columns = Mapping::default();
@@ -17,7 +19,7 @@ pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
         columns.set(role.name(), escape_references(column));
     }
     table.set("columns", columns);
-    // Some frameworks keep the key in a member of a JSON column, instead of an aggregate ID column.
+    // Some frameworks have no aggregate ID column, and keep the ordering key inside a JSON column. `guess.key` is then its path.
     if let Some(key) = guess.key {
         table.set("order_by", vec![Node::from(key)]);
     }
@@ -29,6 +31,7 @@ pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
     let mut route = sink.destination(&guess.topic);
     if sink.has_message_keys() {
         match message_key(guess) {
+            // This writes a template such as `${aggregate_id}`.
             Some(key) => route.set("key", format!("${{{key}}}")),
             None => {
                 let note = "Without a key, Kafka spreads events over partitions and does not keep their order.";
@@ -37,8 +40,8 @@ pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
         }
     }
 
-    // Add the framework's own route settings, each a path and a value. Adjacent ones with paths such as `a.b` and `a.c` are
-    // nested under one `a`.
+    // Add the route settings that the framework needs, which are pairs of a dotted path and a value. Consecutive paths with the same
+    // first part form one nested map, so `("a.b", x)` and `("a.c", y)` become `a: {b: x, c: y}`.
     let settings = guess.framework.map(|it| it.route).unwrap_or_default();
     let outer_key =
         |path: &'static str| path.split_once('.').map_or(path, |(outer_key, _)| outer_key);

@@ -117,6 +117,7 @@ impl CommandLineSink {
     pub(super) fn settings(&self) -> Mapping {
         let secret_reference =
             self.secret.as_ref().map(|(variable, _)| format!("${{env:{variable}}}"));
+        // The result has the form `kind: {address_key: ADDRESS, create_key: create_options}`, with a comment above `create_key`.
         let (kind, address_key, create_comment, create_key, create_options) = match self.option {
             SinkOption::Kafka => (
                 "kafka",
@@ -130,7 +131,8 @@ impl CommandLineSink {
                 "url",
                 "Creates missing exchanges, each with a queue of the same name.",
                 "create",
-                // The binding key `#` matches every routing key.
+                // This maps a queue's name to its binding key. The sink replaces `${exchange}` with the name of each exchange, and
+                // `#` matches every routing key.
                 Mapping::of("queues", Mapping::of("${exchange}", "#")),
             ),
             SinkOption::Nats => (

@@ -1,7 +1,14 @@
 //! Composes the messages that `pgoutbox run --url` prints when its trial starts to read, and when it ends.
 //!
 //! They explain which events the trial can miss, what it leaves in the database and the broker, and how to remove that.
-//! A [`DiscoveredSetup`] holds the command's options, and what it has found in the database.
+//! A [`DiscoveredSetup`] holds the command's options, and what it has found in the database. The plan's [`TrialEffect`] says what
+//! the trial does to the database:
+//!
+//! - `ReadOnly`: it reads a temporary copy of a slot, or is a *preview*, which only queries the table. The value says why.
+//! - `TemporarySlot`: it reads a temporary slot through an existing publication.
+//! - `TemporarySlotAndPublication`: it first creates the publication, or adds its table to it.
+//! - `OwnRelay`: it stores its position under a relay name that is new, or that an earlier trial has created.
+//! - `ExistingRelay`: it advances the position of a relay that may belong to another deployment.
 
 use std::net::SocketAddr;
 
@@ -76,6 +83,7 @@ impl DiscoveredSetup {
             TrialEffect::OwnRelay(name) => {
                 let cost = match source.mode {
                     SourceMode::Wal => "The server retains WAL for its slot",
+                    // A polling relay holds back retention instead: other relays keep the rows that this one has not read.
                     SourceMode::Table => "No other relay's retention deletes its unread rows",
                 };
                 format!(
