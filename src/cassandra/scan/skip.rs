@@ -52,7 +52,8 @@ pub(super) struct Skipper {
 
 impl Skipper {
     /// Probes the first minutes of `period`, which must not be an empty range, and returns the minute at which the scan
-    /// continues. No earlier minute of the period has rows. ///
+    /// continues. No earlier minute of the period has rows.
+    ///
     /// `partitions` pairs each partition number with the offset up to which its rows are ignored.
     /// `reader` is the scan's reader, which supplies the table, the topic and the consistency level.
     pub(super) async fn step(
