@@ -56,8 +56,8 @@ pub(super) struct DropArgs {
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
-    // Without a configuration file, `--url` with `--slot` implies `--trial`. With a file, these options select any relay of
-    // that file's database.
+    // If there is no configuration file, `--url` with `--slot` implies `--trial`. If there is one, `--slot` instead names a relay
+    // in the configured database, and `--url` is the administrator's login.
     let is_trial =
         arguments.trial || (arguments.slot.is_some() && arguments.config.is_default_file_missing());
     if is_trial && let Some(url) = &arguments.url {
@@ -83,6 +83,7 @@ impl DropArgs {
             SourceConfig::Postgres(source) => {
                 config_args.reject_shard_option("drop")?;
                 let config = config.for_postgres(source);
+                // Warn if `--url` leads to a different server than the configured URL does.
                 warn_of_other_server(&config, options.url.as_ref(), skip_countdown).await;
                 apply_and_print(&drop::plan(&config, options).await?, dry_run).await
             }
@@ -105,7 +106,8 @@ impl DropArgs {
     }
 }
 
-/// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps.
+/// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps. A dry run prints the steps even if
+/// the real drop would be refused, and fails afterwards.
 async fn apply_and_print(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
     for warning in &plan.warnings {
         print_note(&format!("warning: {warning}"));

@@ -79,7 +79,7 @@ impl ExpectedRelay {
                     expected_slot,
                 )));
             }
-            // An older relay reports only its shard's slot.
+            // A relay before version 0.7.0 reports only the slot that it reads, which must then be the slot of a configured shard.
             (None, Some(slot)) if expected_slot.is_some() && !self.slots.contains(slot) => {
                 return Some(Mismatch::Certain(describe_difference(
                     "slot",
@@ -109,7 +109,7 @@ impl ExpectedRelay {
         None
     }
 
-    /// Returns a warning if the `status` of the relay at `url` differs in any way, for a command that uses it regardless.
+    /// Returns a warning for any mismatch, certain or possible. It is for commands that go on to use the relay at `url` despite one.
     pub(super) fn mismatch_warning(&self, url: &str, status: &Value) -> Option<String> {
         let (Mismatch::Certain(difference) | Mismatch::Possible(difference)) =
             self.mismatch(status)?;

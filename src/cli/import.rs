@@ -72,6 +72,7 @@ struct DebeziumArgs {
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let OtherRelay::Debezium(arguments) = arguments.from;
     let file = path_unless_stdin(&arguments.file);
+    // This is `None` without `--worker`, and `Some(None)` for `--worker -`.
     let worker_file = arguments.worker.as_deref().map(path_unless_stdin);
     let connector_is_stdin = file.is_none();
     let worker_is_stdin = worker_file == Some(None);
@@ -93,6 +94,7 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
         overrides: &arguments.set,
     })?;
 
+    // A *difference* is a way in which the relay's records would differ from Debezium's. Look up the kinds that `--accept` names.
     let mut accepted = Vec::new();
     for (kind, name) in DifferenceKind::ALL {
         if arguments.accept.iter().any(|given| given == name) {

@@ -134,8 +134,9 @@ impl SetupArgs {
             backfill: self.existing.map(|existing| existing == ExistingRowsAction::Send),
             existing_where: self.existing_where,
             skips_countdown: self.yes,
-            // Unlike with `run --init`, an operator is reading the output, so every step is reported.
+            // An operator has run this command and can be asked questions, unlike with an unattended `run --init`.
             is_manual: true,
+            // Report every step, not only the changes and warnings.
             is_brief: false,
         }
     }
@@ -183,16 +184,17 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         let discovery =
             DiscoveredSetup::discover(direct, url, setup.create_table, Purpose::ExampleFile);
         let discovered = runtime()?.block_on(discovery)?;
-        // The warnings concern the generated file, such as its payload column.
+        // This warns if the payload column only refers to large objects, or if a relay with the generated name already exists.
         discovered.warn_about_file();
         write(&mut out, &discovered.example_file())?;
         return Ok(ExitCode::SUCCESS);
     }
 
     let config = config.load()?;
-    // Warn of likely mistakes in the file before connecting. `init` is usually the first command to use it, and an error
-    // such as a failed login would not point to the mistake.
+    // The columns of the outbox tables are unknown, because the command has not connected yet.
     let known_columns = [];
+    // Warn of likely mistakes in the file now. `init` is usually the first command to read the file, and a later error, such as a
+    // failed login, would not point to the mistake that caused it.
     for warning in validate::warnings(&config, &known_columns) {
         write(&mut io::stderr(), &format!("{warning}\n"))?;
     }
@@ -267,7 +269,8 @@ impl InitObserver for ConsoleObserver<'_> {
         self.confirm(&found, "Backfill them before sending new events?")
     }
 
-    /// Asks about the described `rows`, whose status column has neither the `unsent` nor the `sent` value.
+    /// Asks whether to reset and send the rows that `rows` describes. Their status column has a value, such as `RETRY`, that is neither
+    /// the configured `unsent` value nor the `sent` value.
     fn confirm_reset(&mut self, rows: &str) -> Result<bool, Failure> {
         self.confirm(rows, "Set them to the `unsent` value, and send all unsent rows?")
     }

@@ -63,7 +63,8 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
             .unwrap_or_else(|| EnvFilter::new(default_level)),
     };
 
-    // This is a separate layer, because a directive in the filter would lose to a longer one, like `lapin::channel=trace`.
+    // Adding `lapin=off` to the filter would not be enough, because a user's more specific `lapin::channel=trace` would override it.
+    // A separate layer cannot be overridden.
     let silencing_layer = filter_fn(|metadata| {
         !SILENCED_TARGETS.iter().any(|prefix| metadata.target().starts_with(prefix))
     });
@@ -77,8 +78,8 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
         builder.fmt_fields(EscapedFields).finish().with(silencing_layer).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);
-        // For compatibility, the wrappers restore the released `target` of a moved module, and repeat `fix` as `hint`. The
-        // outermost one escapes unprintable characters.
+        // Two wrappers keep operators' saved log searches working. `WithReleasedTarget` logs a moved module under its earlier path, and
+        // `WithHint` copies the field `fix` to its deprecated name `hint`. `EscapedJson` then escapes unprintable characters.
         json.map_event_format(|json| EscapedJson(WithHint(WithReleasedTarget(json))))
             .finish()
             .with(silencing_layer)

@@ -1,6 +1,7 @@
 //! Chooses the outbox table for a trial or `init --example`, and works out the roles of its columns.
 //!
-//! If the columns do not have the standard names, their roles are guessed. A trial uses such a guess, or creates a missing
+//! A *standard* table has a column with a default name for each of the [`STANDARD_ROLES`]: ID, aggregate type, aggregate ID and
+//! payload. For any other table, the roles are guessed from the column names. A trial uses such a guess, or creates a missing
 //! table, only with the user's consent.
 //!
 //! The results are stored in [`DiscoveredSetup`], from which the configuration is then generated.
@@ -59,20 +60,22 @@ impl DiscoveredSetup {
 
         let mut found = catalog.outboxes().await?;
         if creates_table {
-            // The user has asked for a standard table, so only such a table or the default `public.outbox` can serve.
+            // `--create-table` asks for a standard table. Ignore the nonstandard candidates, so that one is created despite them.
+            // The default table, `public.outbox`, stays a candidate, because the new table would have its name.
             found.retain(|table| {
                 table.is_default_table() || has_default_columns(table, &STANDARD_ROLES)
             });
         }
         let outbox = match &found[..] {
             [] => return Ok(()),
-            // The default table wins over any other candidates.
+            // Choose the only candidate, or else the default table, which the catalog lists first.
             [outbox, others @ ..] if others.is_empty() || outbox.is_default_table() => outbox,
             several => {
                 let names: Vec<String> =
                     several.iter().map(|it| format!("`{}`", it.name)).collect();
                 let message = format!("found several possible outbox tables: {}", names.join(", "));
                 let table = several.first().map(|it| name_for_config(&it.name)).unwrap_or_default();
+                // `run_command` only formats a `pgoutbox run` command line, with the user's options and these arguments.
                 let fix = self.run_command(&["--table", &table]);
                 return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
@@ -98,7 +101,8 @@ impl DiscoveredSetup {
         // A payload column of type `oid` gets a warning, because it only refers to a large object.
         self.payload_warning = large_object_payload(table);
 
-        // A table that `--table` names may lack the aggregate ID if the sink, like RabbitMQ, has no message keys.
+        // The default route uses the aggregate ID as the message key, so a sink without keys, such as RabbitMQ, does not need that role.
+        // A table that lacks it counts as standard only if the user has chosen it with `--table`.
         let is_needed = |role: &Role| {
             self.sink.as_ref().is_none_or(CommandLineSink::has_message_keys)
                 || *role != Role::AggregateId
@@ -107,8 +111,10 @@ impl DiscoveredSetup {
         let is_named_and_sufficient =
             self.options.table.is_some() && has_default_columns(table, &needed);
 
+        let is_standard = is_named_and_sufficient || has_default_columns(table, &STANDARD_ROLES);
         self.layout = match Guess::of(table) {
-            guess if is_named_and_sufficient || has_default_columns(table, &STANDARD_ROLES) => {
+            guess if is_standard => {
+                // The event type is not a standard role, so its column may still have to be guessed.
                 let event_type = match guess {
                     Some(guess) if !has_default_columns(table, &[Role::EventType]) => {
                         guess.column(Role::EventType).map(str::to_owned)
@@ -137,7 +143,7 @@ impl DiscoveredSetup {
     pub(super) fn confirm_table(&self, creates_table: bool) -> Result<(), Failure> {
         let table = &self.table;
         let example_command = self.example_command();
-        // Without a sink and a slot, a trial only reads a table whose status column polling would otherwise set.
+        // A polling trial sets the status column only if it has a sink or `--slot`. Otherwise it falls back to read-only queries.
         let may_update_rows = self.sink.is_some() || self.options.slot.is_some();
         let nonstandard = || {
             let columns = self.columns.join("`, `");

@@ -20,7 +20,7 @@ pub(super) struct RedactedUrl {
 }
 
 impl RedactedUrl {
-    /// Takes a URL whose password is already removed, and that password if it had one. Otherwise this reads `variable`.
+    /// Takes a `url` from which the `password` is already removed. If it had none, this reads the environment variable `variable`.
     pub(super) fn new(url: String, password: Option<&Secret>, variable: &'static str) -> Self {
         let from_environment =
             || env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::new);
@@ -45,7 +45,7 @@ impl RedactedUrl {
                 let (user, _) = login.split_once(':')?;
                 Some(format!("{scheme}://{user}@{address}"))
             });
-        // The parsed password counts only if the URL has spelled one out.
+        // For a URL without a password, the parser supplies RabbitMQ's default, `guest`. Ignore that, so that `AMQP_PASSWORD` applies.
         let password = if url_without_password.is_some() { Some(&parsed.password) } else { None };
         let bare = url_without_password.unwrap_or_else(|| url.expose().to_owned());
 

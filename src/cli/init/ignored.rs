@@ -1,7 +1,8 @@
 //! Warns about options that the chosen form of `init` ignores.
 //!
-//! Released versions accept these combinations, so they cannot become errors. Some get past clap only because it does not
-//! enforce `requires` when the required option conflicts with another given option.
+//! Scripts may rely on these combinations being accepted, so they are not errors. Even an option that declares `requires` can get
+//! here, because clap waives that if the required option conflicts with a given one. For example, `--role` requires `--inbox`, but
+//! is accepted with `--example`, which conflicts with `--inbox`.
 
 use super::InitArgs;
 use crate::cli::prompt;
@@ -13,7 +14,7 @@ pub(super) fn warn_about_options(arguments: &InitArgs) {
     // `--example` only prints a configuration, and `--inbox` only creates a consumer's deduplication table.
     let is_for_relay = !example && !inbox;
     let options = [
-        // Each row has the option, whether it was given, and whether this form uses it.
+        // Each row has the option, whether it was given, and whether this form of the command uses it. No form uses `--shard`.
         ("--shard", arguments.config.shard.is_some(), false),
         ("--role", arguments.role.is_some(), *inbox),
         ("--schedule-only", arguments.schedule_only, *migration),

@@ -80,6 +80,7 @@ mod tests {
     fn only_a_moved_module_has_another_released_path() {
         let moved = released_path("pgoutbox::postgres::source::wal::guard");
         assert_eq!(moved.as_deref(), Some("pgoutbox::postgres::wal::guard"));
+        // `gaps` only starts with the name of the moved module `gap`, and must not be mistaken for it.
         for path in ["pgoutbox::postgres::store::gaps", "pgoutbox::postgres::monitor", "rdkafka"] {
             assert_eq!(released_path(path), None);
         }
