@@ -3,7 +3,8 @@
 //! Events are read from the parking table. A retry or skip is sent to the running relay instead, because only the relay knows
 //! which events it holds in memory, and it applies the change immediately, without a restart.
 //!
-//! Each subcommand receives its `relay_client` as a `Result`, because reading the table also works without a relay to contact.
+//! Each subcommand receives its `relay_client` as a `Result`, which is an error if the relay has no usable HTTP address. That error
+//! fails a retry or a skip, but not a command that only reads the table.
 
 mod filter_args;
 mod event;
@@ -216,6 +217,7 @@ async fn list(
         arguments;
     let table = open_table(config, relay_client).await?;
     let filter = filter_args.into_filter();
+    // `filter.all` is set if no option such as `--id` or `--key` was given.
     let is_unfiltered = filter.all && !skipped && after.is_none();
     let states = if skipped { &[ParkedState::Skipped][..] } else { &UNRESOLVED_STATES };
     let empty_message = if is_unfiltered { "nothing is parked\n" } else { "no matching events\n" };
@@ -237,6 +239,7 @@ async fn list(
         return print(empty_message).map_err(output_failure);
     }
     let has_more = found.len() > count;
+    // This also keeps the events of other shards that have the same place as the last one, because `--after` would skip them.
     truncate_page(&mut found, count);
     print_events(&found, json)?;
     if has_more && let Some(last) = found.last() {
@@ -312,6 +315,7 @@ async fn skip(
     let by = by.unwrap_or_else(current_user_name);
     let answer = relay_client?.send_request(&ParkedRequest::Skip { filter, reason, by }).await?;
     print_totals(answer, "skipped")?;
+    // An event is *in doubt* if it was sent, but the broker has not acknowledged it.
     if answer.in_doubt > 0 {
         print_note(&format!(
             "warning: {} may already have reached the broker, so consumers may receive {} despite the skip",
@@ -350,7 +354,8 @@ async fn blocked_keys(
     // rejected one, because those have no error code.
     let mut keys = BlockedKeys::with_cause(filter.cause.take());
     let mut after = None;
-    // The filter may now have no condition left, and would then select nothing without `all`.
+    // A filter without conditions selects nothing unless `all` is set, and `--cause` may have been the only condition.
+    // Any other conditions still apply.
     filter.all = true;
     loop {
         let found = table.find(&filter, &UNRESOLVED_STATES, after, PAGE_SIZE).await?;
@@ -374,7 +379,7 @@ async fn preview(
     action: &str,
 ) -> Result<(), Failure> {
     let table = open_table(config, relay_client).await?;
-    // Events of different tables can have the same ID.
+    // Fail, as the real command would, if an `--id` matches events of several outbox tables.
     table.check_unambiguous(filter, states).await?;
 
     let mut events = 0;
@@ -411,8 +416,9 @@ fn print_events(events: &[ParkedEventSummary], json: bool) -> Result<(), Failure
             print(&json_line(event))
         } else {
             let mut lines = list_entry_lines(event, has_several_tables);
+            let is_unresolved = event.fate != ParkedState::Skipped;
             if let Some(fix) = &event.fix
-                && event.fate != ParkedState::Skipped
+                && is_unresolved
                 && printed_fixes.insert(fix)
             {
                 lines.push(StatusLine::new("fix", fix));
@@ -455,8 +461,8 @@ pub(super) fn current_user_name() -> String {
     name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()))
 }
 
-/// Identifies a queue of events that wait together. It has the sink, schema, table and ordering key, and lastly the ID of
-/// an event without a key, which is a queue of its own.
+/// Identifies the parked events that wait behind one another, as `[sink, schema, table, ordering key, event ID]`.
+/// The ID is set only for an event without an ordering key, because such an event waits alone.
 type QueueIdentity = [Option<String>; 5];
 
 fn queue_identity(event: &ParkedEventSummary) -> QueueIdentity {

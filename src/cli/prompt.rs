@@ -1,8 +1,9 @@
 //! Asks the person at a terminal a question, or gives them time to cancel a risky step.
 //!
-//! Every command uses these functions, so that all questions accept the same answers. A script
-//! may run under a pseudo-terminal, where a new question would hang it. A warning that is added
-//! to a released command therefore uses [`warn_and_count_down`], which needs no answer.
+//! Every command uses these functions, so that all questions accept the same answers.
+//!
+//! Do not add a question to an existing command. A user's script that runs under a pseudo-terminal looks like a person, and would
+//! wait for the answer forever. Use [`warn_and_count_down`] instead, which continues without an answer.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::thread::sleep;

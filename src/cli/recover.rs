@@ -86,7 +86,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
         let plan = runtime.block_on(recover::plan(shard, arguments.options()))?;
         if let Some(warning) = arguments.warning(&plan) {
             prompt::warn_and_count_down(&warning, skips_countdown);
-            // One wait covers all shards.
+            // The user has now had time to cancel, so the warnings for the remaining shards need no countdown.
             skips_countdown = true;
         }
         runtime.block_on(arguments.apply_and_print(shard, plan))?;
@@ -108,11 +108,13 @@ impl RecoverArgs {
         }
         // A relay's state is stored under the name of its slot.
         let relay = plan.slot;
+        // `skipped` describes the unprocessed rows that the recovery records as processed without sending them.
         if let Some(notice) = &plan.skipped {
             return Some(format!("relay `{relay}` will not send {}", notice.message));
         }
         if self.skip {
-            // Logical messages and deleted rows are only in the slot, so the plan cannot count them.
+            // The plan has found no rows to skip, but it sees only the tables. `--skip` also discards the slot's backlog, which may
+            // have logical messages and the events of deleted rows.
             return Some(format!(
                 "relay `{relay}` will discard every event that it has not delivered yet"
             ));
@@ -137,7 +139,7 @@ impl RecoverArgs {
         let name = plan.slot;
         let unprocessed = &plan.unprocessed;
         let mut lines = Vec::new();
-        // Only a relay that is split into shards has a shard label.
+        // `label` returns the shard's index as text, or `None` if the relay is not split into shards.
         if let Some(index) = config.source.sharding.own_shard.label() {
             lines.push(("shard", index));
         }
@@ -157,7 +159,8 @@ impl RecoverArgs {
         }
         let has_webhook = config.sinks.iter().any(|(_, sink)| matches!(sink, SinkConfig::Http(_)));
         if plan.may_redeliver && has_webhook {
-            // The receiver accepts a key's old events again, but discards its recent ones as duplicates.
+            // A recovery repeats events with their original `webhook-id` header. A receiver that remembers only recent IDs accepts a
+            // key's old events again, but discards the recent ones as duplicates. The last event that it applies is then an old one.
             let text = "a webhook that remembers only recent `webhook-id` values ends each key on an old event";
             lines.push((
                 "warning",

@@ -2,6 +2,9 @@
 //!
 //! The command counts the selected events, and stores the request in the relay's state (`pgoutbox.relay` in PostgreSQL). The
 //! running relay carries it out, or else the next one that starts. The command only notifies the relay and shows its progress.
+//!
+//! Throughout this file, `jobs` is the backend's store of resend requests and their progress. A plan's *forecast* predicts how many
+//! of the selected events can be sent, and how many will be omitted, for example because no route matches them.
 
 mod redirect;
 mod plan;
@@ -228,12 +231,13 @@ impl ResendArgs {
         let lines = plan::lines(plan, config);
         Screen::scrolling().show(&lines).map_err(output_failure)?;
 
+        // Warn if the user seems to have mistaken an option such as `--topic`, which redirects events, for a filter.
         if let Some(warning) = self.redirect.warning(config, &plan.forecast) {
             let skips_countdown = self.yes || self.dry_run;
             warn_and_count_down(&warning, skips_countdown);
         }
-        // Only a dry run and a plan that sends nothing are checked in advance. A plan that omits only some events is carried
-        // out, and `--strict` then fails on its result.
+        // A dry run has no result, so its exit code comes from the forecast. A real run fails this early only if it can send nothing.
+        // Otherwise it sends what it can, even with `--strict`, and `watch` checks the result afterwards.
         if self.dry_run || plan.forecast.sendable == 0 {
             self.requirement().check_plan(&plan.forecast)?;
         }
@@ -271,6 +275,7 @@ impl ResendArgs {
         if self.strict {
             DeliveryRequirement::EveryEvent
         } else if self.caller == Caller::Audit || self.incomplete || self.cancel {
+            // `audit` and `--incomplete` check for themselves which rows or keys remain, and `--cancel` is not meant to send events.
             DeliveryRequirement::Nothing
         } else {
             DeliveryRequirement::AnyEvent
@@ -310,10 +315,12 @@ impl ResendArgs {
 
     /// Makes the running relay check for a stored request now. If this fails, the request waits for the next start or reload.
     async fn notify_relay(&self, config: &Config) -> Result<(), Failure> {
+        // The relay's endpoint for parked events also receives this notification.
         let request = async {
             RelayClient::new(config, &self.url)?.send_request(&ParkedRequest::Resend).await
         };
         let consequence = "the request stays pending until a relay is started or reloaded";
+        // `while_doing` puts the consequence before the failure's message.
         request.await.map(drop).map_err(|failure| failure.while_doing(consequence))
     }
 }

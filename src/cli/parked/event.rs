@@ -38,7 +38,7 @@ pub(super) fn detail_lines(ParkedRow { line: event, columns }: &ParkedRow) -> Ve
     lines.push(StatusLine::new("parked", event.parked_at.to_string()));
     lines.push(StatusLine::new("committed", format!("{committed_at}, at {commit_lsn}")));
 
-    // A logical message has an empty schema, and no row.
+    // An empty schema marks an event from `pg_logical_emit_message`, which has no row.
     if !schema.is_empty() {
         let size = show_bytes(*bytes as f64);
         lines.push(StatusLine::new("row", format!("in {schema}.{table}, {size}")));
@@ -49,7 +49,8 @@ pub(super) fn detail_lines(ParkedRow { line: event, columns }: &ParkedRow) -> Ve
     for (heading, command) in suggested_commands(event) {
         // The commands are long, so each goes below its heading, without a label.
         lines.push(StatusLine::unlabeled(heading));
-        // An ID can end in a newline, which the command must keep. Within one line, it would be shown as a space.
+        // The command quotes the event's ID, which can contain a newline. A `StatusLine` would print that as a space, and the command
+        // would then name the wrong ID. So each line of the command becomes a `StatusLine` of its own.
         lines.extend(format!("  {command}").split('\n').map(StatusLine::unlabeled));
     }
     lines
@@ -62,7 +63,7 @@ fn type_and_id(ParkedEventSummary { event_type, id, .. }: &ParkedEventSummary) -
 fn describe_destination(
     ParkedEventSummary { sink, destination, .. }: &ParkedEventSummary,
 ) -> String {
-    // The label is the destination's name, without the mention of an empty routing key.
+    // `label` only shortens a RabbitMQ destination with an empty routing key, from `exchange a, routing key ` to `exchange a`.
     match (sink, Destination::label(destination)) {
         (None, "") => "no destination".to_owned(),
         // A dead event belongs to no sink any more.
@@ -137,6 +138,7 @@ fn suggested_commands(event: &ParkedEventSummary) -> Vec<(&'static str, String)>
     let retry = PARKED_RETRY.with_args(selection);
     let skip = PARKED_SKIP.with_args(selection) + " --reason 'WHY'";
     match event.fate {
+        // Skipping helps only if the event itself is the problem, rather than its destination or an earlier event.
         ParkedState::Parked | ParkedState::Halted if !event.may_be_skipped() => {
             vec![("to retry it now:", retry)]
         }
@@ -236,10 +238,12 @@ mod tests {
             value: value.map(str::to_owned),
             omitted_bytes,
         };
+        let three_mib = 3 * 1024 * 1024;
+        // The first column has a value, the second is NULL, and the third was not copied to the parking table.
         let columns = vec![
             column("aggregate_type", Some("refund"), None),
             column("trace", None, None),
-            column("payload", None, Some(3 << 20)),
+            column("payload", None, Some(three_mib)),
         ];
         let row = ParkedRow { line: rejected_event(), columns };
 
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn skipping_is_offered_only_for_an_invalid_event() {
+    fn skipping_is_offered_for_a_poison_event_but_not_for_a_denied_topic() {
         let offers_skip = |event| {
             suggested_commands(&event).iter().any(|(_, command)| command.contains("parked skip"))
         };

@@ -30,8 +30,9 @@ pub(super) struct FilterArgs {
 impl FilterArgs {
     pub(super) fn into_filter(self) -> ParkedFilter {
         let Self { id: ids, table, key, to, cause } = self;
+        // A `ParkedFilter` without conditions selects nothing unless `all` is set.
         let all = ids.is_empty() && [&table, &key, &to, &cause].iter().all(|it| it.is_none());
-        // The relay fills in `held` with the matching events that it holds in memory.
+        // `held` is not a condition, and stays empty here. The relay later uses it to tell its store which matching events are in memory.
         ParkedFilter { ids, key, to, cause, table, all, held: Vec::new() }
     }
 }

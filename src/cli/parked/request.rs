@@ -58,7 +58,7 @@ impl RelayClient {
         }
     }
 
-    /// Fetches `/status`, as null if it is not JSON. Fails if another relay listens on the configured address.
+    /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if another relay listens on the configured address.
     async fn checked_status(&self, peer: &RelayPeer) -> Result<Value, Failure> {
         let answer =
             peer.get("/status").await.map_err(|error| request_failure(&peer.url, error))?;
@@ -81,8 +81,9 @@ impl RelayClient {
                 Ok(answer) => {
                     sum.events += answer.events;
                     sum.keys += answer.keys;
-                    // These count the skipped events that a broker may have stored, and the located events that a rejection holds up.
+                    // For a skip, `in_doubt` counts the events that were sent without an acknowledgement, so a broker may have them.
                     sum.in_doubt += answer.in_doubt;
+                    // For a lookup by `trace`, `waiting` counts the events that were rejected, or wait behind a rejected event.
                     sum.waiting += answer.waiting;
                 }
                 Err(failure) => failures.push(failure),
@@ -94,6 +95,7 @@ impl RelayClient {
         match failures.into_iter().next() {
             None => Ok(sum),
             Some(failure) if failed == shard_count => Err(failure),
+            // `while_doing` puts this text before the message of the first failure.
             Some(failure) => Err(failure.while_doing(&format!(
                 "{failed} of {shard_count} shards failed; the others applied the request to {}",
                 counted(sum.events, "event")

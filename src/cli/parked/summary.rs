@@ -41,6 +41,7 @@ impl BlockedKeys {
     /// Counts an event under its key. Events must be added oldest first.
     pub(super) fn add(&mut self, event: ParkedEventSummary) {
         let group = (queue_identity(&event), event.fate == ParkedState::Dead);
+        // A new group gets the index just past the end of `keys`, so the lookup below misses and the group is appended there.
         let position = *self.index.entry(group).or_insert(self.keys.len());
         match self.keys.get_mut(position) {
             Some((_, events)) => *events += 1,

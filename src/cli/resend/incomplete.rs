@@ -33,6 +33,7 @@ impl ResendArgs {
         print_entries("incomplete", &entries)?;
 
         let mut first_failure = None;
+        // Several entries can share a resend. Each item has the options of one resend, and the entries that it should repair.
         for (options, mut covered_entries) in ResendOptions::plan_repairs(&entries) {
             let resend = async {
                 let Some(plan) = jobs.plan(&ResendOptions { rate: self.rate, ..options }).await?
@@ -48,8 +49,9 @@ impl ResendArgs {
                 if job.is_canceled {
                     break;
                 }
-                // The relay removes the entries that it has repaired. But the shard that recorded a whole table may no longer
-                // exist, so such an entry is removed here, provided that all shards have resent the table.
+                // The relay normally removes the entries that it has repaired. An entry for a whole table can be left over, because the
+                // shard that recorded it may no longer exist after a reshard. Remove those entries here, but only if all shards have
+                // taken part, because otherwise only part of the table was resent.
                 covered_entries.retain(|entry| entry.key.is_none() && has_all_shards);
                 jobs.dismiss(covered_entries).await?;
             }
@@ -77,7 +79,7 @@ impl ResendArgs {
         jobs: &ResendJobs,
         reason: &str,
     ) -> Result<(), Failure> {
-        // `WHY` is the placeholder in the printed fix, so it was pasted without filling in a reason.
+        // A failed repair suggests `--dismiss --reason WHY`. Reject that placeholder, in case the user has pasted the command unchanged.
         if matches!(reason.trim(), "" | "WHY") {
             return Err(Failure::configuration("a reason is required to dismiss incomplete keys")
                 .fix("give a reason, such as `--reason 'consumer rebuilt'`"));

@@ -43,13 +43,15 @@ pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine>
             StatusLine::new("may omit", possible_omission(forecast)).with_tone(Tone::Warning),
         );
     }
+    // Name the relay and its database, so that an operator notices a wrong configuration file.
     lines.push(StatusLine::new("relay", &plan.relay));
     lines
 }
 
 /// Describes the events that will not be sent, with one entry for each cause.
 pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
-    let wrong_kind = match forecast.redirect {
+    // An event for RabbitMQ can be redirected only to an exchange, and any other event only to a topic, subject or path.
+    let why_not_redirectable = match forecast.redirect {
         Some(ResendTarget::Exchange(..)) => {
             "not routed to RabbitMQ, which a redirect to an exchange requires"
         }
@@ -57,7 +59,7 @@ pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
     };
     let causes = [
         (forecast.parked, "whose key has parked events"),
-        (forecast.not_redirectable, wrong_kind),
+        (forecast.not_redirectable, why_not_redirectable),
         (forecast.unrouted, "that no route delivers"),
     ];
     causes
@@ -67,8 +69,10 @@ pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
         .collect()
 }
 
-/// Describes the *uncertain* events, whose key has parked events for a webhook. The relay resends them if the whole webhook
-/// was unavailable, but not if it rejects that key, and the plan cannot distinguish the two.
+/// Describes the *uncertain* events: those that go to a webhook, and whose key has parked events.
+///
+/// If the key was parked because the whole webhook was unavailable, the relay resends these events. If the webhook rejects that key
+/// in particular, the relay omits them. The forecast cannot tell which case applies.
 pub(super) fn possible_omission(forecast: &ResendForecast) -> String {
     let events = counted(forecast.uncertain, "event");
     format!("{events} whose key has parked events, if the webhook fails only for some keys")

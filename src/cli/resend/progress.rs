@@ -39,7 +39,8 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
     let is_terminal = io::stdout().is_terminal();
     let polls_per_print = if is_terminal { 1 } else { POLLS_PER_PRINT_WHEN_PIPED };
     let mut screen = Screen::redrawing();
-    // Without a terminal, the first poll is not printed, so that a short resend prints only its result.
+    // The progress is printed whenever `polls` is a multiple of `polls_per_print`. Without a terminal, the count starts at 1 to skip
+    // the first print, so that a short resend prints only its result.
     let mut polls: u32 = if is_terminal { 0 } else { 1 };
     let began = Timestamp::now();
     let mut sent_at_first_poll = None;
@@ -74,7 +75,8 @@ pub(super) async fn follow_progress<F: Future<Output = Result<(), Failure>>>(
         if is_over && incomplete_keys > 0 {
             let keys = counted(incomplete_keys, "key");
             let incomplete = IncompleteStatus::of(&jobs.incomplete().await?);
-            // Only PostgreSQL stores which keys are incomplete. Without that list, only their number is reported.
+            // `problem` describes the stored list of incomplete keys, and is `None` if that is empty. Only PostgreSQL stores such
+            // a list, so the fallback reports just the number of keys.
             let advice = incomplete.problem().unwrap_or_else(|| Advice {
                 cause: format!("{keys} kept failing, and may end with an old event"),
                 fix: "fix the receiver or the schema, then resend the events that were not sent"
@@ -105,7 +107,8 @@ fn progress_lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> 
         ended_at,
         ..
     } = &job.progress;
-    // The planned total can be exceeded, because a resend also repeats the live events that a key gets meanwhile.
+    // `sent` can exceed the planned total, `job.events`, because a resend also repeats the events that are written to its keys
+    // while it runs.
     let mut text = format!("{sent} of {}", counted(job.events.max(*sent), "event"));
     if newly_sent > 0 && ended_at.is_none() {
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]

@@ -31,7 +31,8 @@ pub(super) struct RedirectArgs {
     #[arg(long, value_name = "EXCHANGE", help_heading = HEADING)]
     to_exchange: Option<String>,
     /// With --to-exchange: override each event's routing key
-    // `--exchange` satisfies the requirement too, because clap does not require a conflicting option.
+    // This also works with the old name `--exchange`. That conflicts with `--to-exchange` through the group `redirect`, and clap
+    // waives `requires` if the required option conflicts with a given one.
     #[arg(long, value_name = "KEY", requires = "to_exchange", help_heading = HEADING)]
     pub(super) routing_key: Option<String>,
     // The remaining options are the old names.
@@ -60,6 +61,7 @@ impl RedirectArgs {
     pub(super) fn warning(&self, config: &Config, forecast: &ResendForecast) -> Option<String> {
         let (option, target) = self.old_option()?;
         let redirect = forecast.redirect.as_ref()?;
+        // The redirect *overlaps* the routes if one of them can send events to the same destination.
         if forecast.diverted == 0 || !redirect.overlaps(&config.routes) {
             return None;
         }
@@ -88,6 +90,7 @@ impl RedirectArgs {
 
 /// Names the routed destinations from which the redirect takes the most events.
 fn diverted_destinations(forecast: &ResendForecast) -> String {
+    // The forecast lists the destinations with the most events first.
     let destinations = forecast.destinations();
     let diverted = destinations.iter().filter(|count| count.diverted_to.is_some());
 

@@ -15,8 +15,8 @@ use crate::routing::ResendTarget;
 /// How many of the selected events must be sent for the command to succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryRequirement {
-    /// No event need be sent, because the caller checks the result itself. For `audit`, a row that the routes drop is
-    /// accounted for without being sent.
+    /// No event need be sent, because the caller checks the result itself. For example, `audit --resend` only needs each row to get
+    /// a receipt, and a row that its route drops gets one without being sent.
     Nothing,
     /// At least one event must be sent, which is the default.
     AnyEvent,
@@ -69,8 +69,8 @@ impl DeliveryRequirement {
     pub(super) fn check_result(self, job: &ResendStatus) -> Result<(), Failure> {
         let progress = &job.progress;
         let keys_with_parked_events = progress.left_out;
-        // `sent` includes events that were written during the resend, so reaching the planned total does not rule out an
-        // omission.
+        // `job.events` is the planned total. `sent` can reach it despite an omission, because it includes events that were written during
+        // the resend. So this also checks for undeliverable events (`not_sent`) and for keys that were left out.
         let has_omissions =
             progress.sent < job.events || progress.not_sent > 0 || keys_with_parked_events > 0;
         let summary = match self {
@@ -88,6 +88,7 @@ impl DeliveryRequirement {
         } else if job.is_canceled {
             ("the resend was canceled".to_owned(), "request it again".to_owned())
         } else {
+            // Nothing has failed, so the relay did not find the planned events, or does not resend events in their state.
             let cause = "their rows were deleted, or with Cassandra are skipped or dead events";
             (cause.to_owned(), "write new events for the keys".to_owned())
         };
