@@ -75,6 +75,7 @@ impl ReshardArgs {
         let steps = plan.steps();
         if steps.is_empty() {
             let shards = counted(to.into(), "shard");
+            // Each line of the output has a one-word label, followed by its details.
             return console.report("exists", &format!("{shards}; nothing to do"));
         }
         if dry_run {
@@ -93,7 +94,8 @@ impl ReshardArgs {
     }
 }
 
-/// Prints the steps of a reshard as `init` does, but approves any backfill without asking.
+/// Prints the steps of a reshard. It is an [`InitObserver`] because the new shards are set up by the code of `init`.
+/// It never prompts: if that code asks whether to send a table's existing rows, the answer is yes.
 struct ReshardObserver<'a> {
     console: ConsoleObserver<'a>,
 }

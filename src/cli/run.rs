@@ -1,7 +1,8 @@
 //! Implements `pgoutbox run`, which runs a relay until it is stopped.
 //!
 //! The configuration comes from a file. For a trial (`--url`), the module `direct` generates it from the options and the
-//! database instead. With `--init`, and for a trial that is not read-only, the database is set up first.
+//! database instead. With `--init`, and for most trials, the database is first set up as by `pgoutbox init`. A *read-only* trial needs
+//! no setup, because it only queries the table or reads a temporary copy of a slot.
 
 use std::io;
 use std::pin::pin;
@@ -99,10 +100,12 @@ pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
 }
 
 fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> {
-    // The commands in the relay's fixes get an absolute path, because operators run them from other working directories.
+    // The relay's messages suggest commands such as `pgoutbox status -c FILE`. Make that path absolute, because an operator may run
+    // them from another working directory.
     let file = &arguments.config.config;
     advice::set_config_file(std::path::absolute(file).as_ref().unwrap_or(file));
     let config = arguments.config.load()?;
+    // One process runs one shard, so this fails if several are configured and none is selected.
     config.require_shard_index()?;
     if let Some(source) = config.source.postgres() {
         direct::require_slot_for_backfill(source, arguments.existing)?;
@@ -125,10 +128,12 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     ))?;
     let plan = planning_runtime.block_on(discovered.plan(create_table, existing))?;
     if !plan.warnings.is_empty() {
-        prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), yes);
+        let skips_countdown = yes;
+        // The call adds the prefix `warning: ` only to the first line, so the separator adds it to the others.
+        prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), skips_countdown);
     }
 
-    // If the table is missing, planning has obtained the user's consent to create it.
+    // If no outbox table was found, `discovered.plan` has succeeded only because the user agreed to create one.
     let create_table = create_table || discovered.lacks_table();
     let setup = if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
         if create_table
@@ -138,7 +143,7 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
         }
         None
     } else {
-        // A trial may read another relay's publication.
+        // A trial may use a publication that another relay also reads. `is_brief` limits the output to changes and warnings.
         let setup = init_options(create_table, existing);
         Some(InitOptions { share_publication: true, is_brief: true, ..setup })
     };
@@ -244,6 +249,7 @@ struct InitLog<'a> {
 
 impl InitObserver for InitLog<'_> {
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
+        // `verb` is the one-word label of a setup step, such as "created", and `what` has its details.
         match verb {
             "warning" => warn!("{what}"),
             "skipped" => warn!("skipped {what}"),
@@ -252,7 +258,8 @@ impl InitObserver for InitLog<'_> {
         Ok(())
     }
 
-    /// Logs that existing rows will not be sent. The fix needs a configuration file, which a trial must create first.
+    /// Logs that existing rows will not be sent, with the command that sends them after all. That command needs a configuration file,
+    /// so the user of a trial is first told how to create one.
     fn report_skipped_rows(
         &mut self,
         SkipNotice { message, fix }: &SkipNotice,

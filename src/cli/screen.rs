@@ -60,22 +60,22 @@ pub(super) struct Screen {
 impl Screen {
     /// Creates a screen that prints each block below the previous one.
     pub(super) fn scrolling() -> Self {
-        let watch = false;
-        Self::new(watch)
+        let redraws = false;
+        Self::new(redraws)
     }
 
     /// Creates a screen on which each block replaces the previous one, provided that standard output is a terminal.
     pub(super) fn redrawing() -> Self {
-        let watch = true;
-        Self::new(watch)
+        let redraws = true;
+        Self::new(redraws)
     }
 
-    /// Creates a [redrawing](Self::redrawing) screen if `watch` is set, and otherwise a scrolling one.
-    pub(super) fn new(watch: bool) -> Self {
+    /// Creates a [redrawing](Self::redrawing) screen if `redraws` is set, and otherwise a scrolling one.
+    pub(super) fn new(redraws: bool) -> Self {
         let is_terminal = io::stdout().is_terminal();
         // https://no-color.org
         let colour = is_terminal && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Self { in_place: watch && is_terminal, colour, is_first_block: true }
+        Self { in_place: redraws && is_terminal, colour, is_first_block: true }
     }
 
     /// Prints one block.
@@ -99,8 +99,9 @@ impl Screen {
 fn fit_to_terminal(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> Vec<String> {
     let rows = rows.saturating_sub(1).max(1);
     if lines.len() > rows {
-        let omitted = lines.len() - (rows - 1);
-        lines.truncate(rows - 1);
+        let rows_above_notice = rows - 1;
+        let omitted = lines.len() - rows_above_notice;
+        lines.truncate(rows_above_notice);
         let notice = format!("… {omitted} more lines; `pgoutbox status` without --watch shows all");
         lines.push(truncate_with_ellipsis(&notice, columns));
     }
@@ -162,10 +163,13 @@ mod tests {
     fn lines_that_do_not_fit_are_replaced_by_their_count() {
         let lines = |count: usize| (1..=count).map(|line| line.to_string()).collect::<Vec<_>>();
         let fitted = |count, columns, rows| fit_to_terminal(lines(count), (columns, rows));
+        // The cursor takes one row, so four rows hold three lines, or two lines and the notice.
         assert_eq!(fitted(3, 80, 4), ["1", "2", "3"]);
         let more = "… 2 more lines; `pgoutbox status` without --watch shows all";
         assert_eq!(fitted(4, 80, 4), ["1", "2", more]);
+        // The notice itself is truncated to the 10 columns.
         assert_eq!(fitted(9, 10, 3), ["1", "… 8 more …"]);
+        // A terminal with a single row still shows the notice.
         assert_eq!(fitted(2, 80, 1), [more]);
         assert_eq!(fitted(999, usize::MAX, usize::MAX), lines(999));
     }

@@ -65,6 +65,7 @@ pub(super) struct StatusArgs {
 /// Queries the relay and prints its status, once or until Ctrl-C.
 pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     let mut expected_relay = None;
+    // Find the relay's endpoint and, if there is one, the configuration with which to read its slot while it is down.
     let (peer, config) = match &arguments.url {
         Some(url) => {
             // With `--url`, the configuration file is optional, and only supplies the certificates to trust.
@@ -130,7 +131,6 @@ impl StatusCommand {
 
     /// Prints the status once. The exit code says whether the relay is ready.
     async fn show_once(&self) -> Result<ExitCode, Failure> {
-        let redraws_in_place = false;
         let answer = self.fetch_status().await;
         if answer.is_err()
             && let Some(slot) = self.slot_line().await
@@ -139,7 +139,7 @@ impl StatusCommand {
                 // This goes to standard error, so that standard output has only JSON.
                 print_note(&format!("slot {}", slot.text));
             } else {
-                Screen::new(redraws_in_place).show(&[slot]).map_err(output_failure)?;
+                Screen::scrolling().show(&[slot]).map_err(output_failure)?;
             }
         }
 
@@ -151,7 +151,7 @@ impl StatusCommand {
             sleep(SAMPLE_INTERVAL).await;
             let (_document, latest) = self.fetch_status().await?;
             let previous = std::mem::replace(&mut status, latest);
-            Screen::new(redraws_in_place).show(&status_lines(&status, Some(&previous)))
+            Screen::scrolling().show(&status_lines(&status, Some(&previous)))
         };
         write_result.map_err(output_failure)?;
         Ok(if status.relay.state.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -164,6 +164,7 @@ impl StatusCommand {
         let name = config.source.slot.as_ref()?;
         let summary = match slot_statistics(config).await?.iter().find(|it| it.name == *name) {
             Some(slot) => slot_summary(slot),
+            // A polling relay uses `slot` only as its name, so no such slot is expected.
             None if config.source.mode == SourceMode::Table => return None,
             None => "does not exist".to_owned(),
         };
@@ -173,8 +174,7 @@ impl StatusCommand {
     /// Prints the status repeatedly until standard output is closed. It continues after a failed request, because the
     /// relay may come back.
     async fn watch(&self) -> Result<(), Failure> {
-        let redraws_in_place = true;
-        let mut screen = Screen::new(redraws_in_place);
+        let mut screen = Screen::redrawing();
         let mut previous_status = None;
         loop {
             let answer = self.fetch_status().await;

@@ -60,6 +60,7 @@ pub(super) struct TailArgs {
 /// Prints events until the limit of `--count` or `--for` is reached.
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
+    // The command reads one shard, so this fails if several are configured and none is selected.
     config.to_generic().require_shard_index()?;
     let runtime = runtime()?;
     let time_limit = arguments.time;
@@ -86,6 +87,7 @@ async fn print_events(
     arguments: TailArgs,
 ) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
+    // Fetch the schemas that the routes need from their schema registries.
     Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await?;
     let Tail { mut source, mut changes, preview_reason } =
         Box::pin(start(&config, unconfirmed)).await?;
@@ -94,11 +96,11 @@ async fn print_events(
     }
 
     let mut router = Router::new(&config);
-    let redraws_in_place = false;
-    let mut screen = Screen::new(redraws_in_place);
+    let mut screen = Screen::scrolling();
     let mut transaction = Transaction::default();
     let mut remaining = count.unwrap_or(u64::MAX);
     while remaining > 0 {
+        // The channel closes when the source stops, and `ended` returns the failure that stopped it.
         let Some(batch) = changes.recv().await else { return Err(source.ended().await) };
         for change in batch.changes {
             match change {
@@ -112,7 +114,8 @@ async fn print_events(
                         remaining -= 1;
                     }
                 }
-                // Events beyond `--count` are ignored, as are the changes that carry no event.
+                // Events beyond `--count` are ignored. `Overlap` is an event that a backfill may also have read, but `tail` runs no
+                // backfill. `Progress` only says that the stream has advanced without events.
                 Change::Event(_) | Change::Overlap { .. } | Change::Progress(_) => {}
                 // This advances only the temporary slot, so that the server can recycle the WAL that has been read.
                 Change::Commit(position) => source.confirm(position),

@@ -69,12 +69,14 @@ impl TraceArgs {
             None => TraceTarget::Id(self.id.clone().unwrap_or_default()),
         };
 
-        // The client for the relay's HTTP endpoint is optional, unless `--url` asks for it.
+        // A trace also works without the relay, for example with `http.listen: off`. So a failure to create the client is an error only
+        // if the user has given `--url`.
         let relay_client = match RelayClient::new(&config.to_generic(), &self.url) {
             Err(failure) if !self.url.is_empty() => return Err(failure),
             result => &result.ok(),
         };
-        // This asks the running relay where the matching events are, and returns `None` if it does not answer.
+        // `trace` calls this to ask the running relay how many of the events that match `filter` are in flight or held in its memory.
+        // It returns `None` if the relay does not answer.
         let locate = async |filter| {
             let client = relay_client.as_ref()?;
             let request = ParkedRequest::Locate(filter);
@@ -108,8 +110,7 @@ impl TraceArgs {
                 "no row has this key; an event whose row is deleted can be traced by its ID",
             );
         }
-        let redraws_in_place = false;
-        let mut screen = Screen::new(redraws_in_place);
+        let mut screen = Screen::scrolling();
         events.iter().try_for_each(|event| screen.show(&event_lines(event)).map_err(output_failure))
     }
 }
@@ -117,10 +118,12 @@ impl TraceArgs {
 /// Formats one traced event for a terminal.
 fn event_lines(event: &TracedEvent) -> Vec<StatusLine> {
     let table_suffix = event.table.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+    // A receipt or a parked copy can name the event's table even after its row was deleted.
     let missing_row_suffix = if event.has_row || event.table.is_none() { "" } else { " (no row)" };
     let tone = match event.state {
         EventState::Delivered => Tone::Good,
         EventState::Parked | EventState::DeadLettered => Tone::Warning,
+        // The row counts as processed but has no receipt, so it may never have been sent.
         EventState::Unaccounted => Tone::Bad,
         _ => Tone::Plain,
     };
@@ -154,8 +157,8 @@ fn record_lines(record: &StoredRecord) -> Vec<StatusLine> {
             None => show_raw(raw),
         };
 
-    // If any part of a record is binary, all its parts arrive in Base64. An Avro key or value should not make the
-    // headers unreadable, so they are decoded again if they are UTF-8.
+    // If any part of a record is binary, `read_record` encodes all its parts in Base64, including the headers. Avro is binary but is
+    // shown as JSON, so the headers of an Avro record are made readable too: each is decoded from Base64 if the result is UTF-8.
     let has_avro = decoded_key.is_some() || decoded_value.is_some();
     let show_header = |value: &Option<String>| {
         if *is_base64

@@ -77,7 +77,7 @@ pub(super) struct VerifyArgs {
 
 pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("verify")?;
-    let is_good = if arguments.migration {
+    let has_passed = if arguments.migration {
         let report = run_to_completion(arguments.compare_with_debezium(&config))?;
         arguments.show(&report, migration::format_report)?;
         report.has_passed()
@@ -86,7 +86,7 @@ pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
         arguments.show(&report, lines::format_report)?;
         report.has_passed()
     };
-    Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs `work` on a new runtime, and returns its result without waiting for the tasks that it leaves behind.
@@ -111,8 +111,7 @@ impl VerifyArgs {
             return print(&format!("{json}\n")).map_err(output_failure);
         }
         let lines = format_text(report);
-        let redraws_in_place = false;
-        Screen::new(redraws_in_place).show(&lines).map_err(output_failure)
+        Screen::scrolling().show(&lines).map_err(output_failure)
     }
 
     /// Compares Debezium's records with those that this configuration would send, for `--migration`.

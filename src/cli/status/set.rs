@@ -56,7 +56,7 @@ pub(super) async fn run(
     watch: bool,
     json: bool,
 ) -> Result<ExitCode, Failure> {
-    let mut screen = Screen::new(watch);
+    let mut screen = if watch { Screen::redrawing() } else { Screen::scrolling() };
     if !watch {
         let answer = SetAnswer::read(config).await?;
         answer.show(config, &mut screen, json).map_err(output_failure)?;
@@ -82,10 +82,13 @@ pub(super) async fn run(
 impl SetAnswer {
     /// Queries the database, and then the endpoints of all shards concurrently.
     async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
+        // `parked_counts` has each shard's number of parked events, in the order of the shard indexes.
         let (set, parked_counts) = overview(config).await?;
         let slots = slot_statistics(config).await.unwrap_or_default();
-        // `of` is the number of shards. If the database has another number, none of the configured shards is running.
-        let shard_count_matches = set.of == config.source.sharding.own_shard.count;
+        let stored_shard_count = set.of;
+        let configured_shard_count = config.source.sharding.own_shard.count;
+        // If the counts differ, the database describes another division of the outbox, and none of the configured shards is running.
+        let shard_count_matches = stored_shard_count == configured_shard_count;
         let expected = ExpectedRelay::from_config(&config.to_generic());
 
         let read_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
@@ -96,7 +99,8 @@ impl SetAnswer {
                 expected.refuse_other_relay(&peer.url, &document)?;
                 Ok::<_, Failure>((document, status))
             };
-            let (status, relay) = answer.await.ok().unzip();
+            // Both are `None` if the shard does not answer on this host, or if another relay answers at its port.
+            let (raw_status, parsed_status) = answer.await.ok().unzip();
 
             let running = shard_count_matches && !set.inactive.contains(&index);
             let slot = slots.iter().find(|it| shard.source.slot.as_ref() == Some(&it.name));
@@ -106,8 +110,8 @@ impl SetAnswer {
                 slot: shard.source.slot.unwrap_or_default(),
                 running,
                 parked_events,
-                status,
-                relay,
+                status: raw_status,
+                relay: parsed_status,
             }
         };
 

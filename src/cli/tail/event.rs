@@ -41,7 +41,8 @@ pub(super) struct TailedEvent<'a> {
     transaction: Transaction,
     /// The sink's name and the message that it would receive, or the reason why there is no message.
     routed: Result<(&'a str, RoutedEvent), NotSent>,
-    /// How the sink names its destinations. It is `None` for RabbitMQ, and for an event that would not be sent.
+    /// The sink's term for a destination, such as `topic` or `path`, and whether its messages have keys. This is `None` for RabbitMQ,
+    /// whose destinations are not single names, and for an event that would not be sent.
     name_rules: Option<&'static NameRules>,
     /// The message key decoded to JSON, if the route encodes it as Avro.
     decoded_key: Option<Box<RawValue>>,
@@ -225,7 +226,7 @@ fn dropped_by_config(reason: &str) -> NotSent {
 }
 
 /// Describes what the relay does, under the route's `policy`, with an event that is undeliverable for `reason`.
-/// Only a poison event is dropped or dead-lettered. Under those policies, any other event is parked.
+/// The policies `Drop` and `DeadLetter` apply only to a poison event, which `drops_or_dead_letters` checks. They park any other event.
 fn describe_outcome(policy: &RejectionPolicy, reason: &Failure) -> OutcomeText {
     match policy {
         RejectionPolicy::Halt => OutcomeText {
