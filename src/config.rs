@@ -137,7 +137,7 @@ pub(crate) use template::{MAX_AMQP_NAME_BYTES, is_legal_topic_name};
 pub use tls::TlsFiles;
 pub use trial::{PreviewStart, TrialSource};
 
-/// The default `linger.ms` of the Kafka client while the relay batches adaptively.
+/// The default `linger.ms` of the Kafka client with *adaptive batching*, in which the relay itself delays events to form batches.
 const ADAPTIVE_CLIENT_LINGER: Duration = Duration::from_micros(500);
 
 /// One relay's whole configuration. Code for one backend narrows `S` to that backend's settings.
@@ -176,8 +176,8 @@ pub struct Config<S = SourceConfig> {
     pub file: Option<PathBuf>,
     /// The shard index from the option `--shard`, which also limits a command to that shard.
     pub shard_flag: Option<u32>,
-    /// The files that the relay watches in order to reload when they change: those that the configuration references,
-    /// and the certificates that sinks read only once.
+    /// The relay reloads when one of these files changes. They are the files that `${file:…}` refers to, and the certificates that
+    /// a sink reads only when it starts.
     pub watched_files: Vec<WatchedFile>,
     /// The effective configuration as `config show` prints it, with defaults and without secrets.
     pub redacted_yaml: String,
@@ -301,7 +301,8 @@ impl Config {
         let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
         let context = ParseContext::new(env, read, base_dir);
         let config = yaml::parse(text, &context).and_then(|root| root::parse_config(&root));
-        // If the invalid value looks like a common mistake, the error includes its correction.
+        // The parser has collected likely mistakes in `context`, such as `$NAME` for `${env:NAME}`. If one of them is in the value that
+        // was rejected, the error suggests its correction. After a successful parse, they become warnings.
         let config = config
             .map_err(|error| context.mistakes.append_correction(error).in_file(file.as_deref()))?;
         let likely_mistakes = context.mistakes.take_warnings();
@@ -317,7 +318,8 @@ pub struct Location {
 }
 
 impl Location {
-    /// Converts a location within an embedded text, which begins on `line` of a file, to a location in that file.
+    /// Converts a location within an excerpt of a file, such as the JSON in a script that `import` reads, to a location in that file.
+    /// The excerpt begins on the file's line `line`, so `line - 1` lines precede it.
     fn shifted_to_line(self, line: u32) -> Self {
         Self { line: self.line.saturating_add(line.saturating_sub(1)), ..self }
     }

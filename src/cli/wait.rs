@@ -23,8 +23,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long to wait for the relay's `/status` endpoint while looking for the cause of a timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The problems in a relay's status that explain a delay. The generic "not streaming" is left out, because a relay
-/// that reports only that may not know the cause yet.
+/// The kinds of problem in a relay's status that explain why events are late. The kind that only says "not streaming" is left out.
+/// It names no cause, so this command's own checks of the database and the sinks are more useful.
 const DELAYING_PROBLEMS: [ProblemKind; 10] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
@@ -65,7 +65,8 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
     let limit = arguments.timeout.min(MAX_TIMEOUT);
     if let WaitOutcome::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
-        // `shard` is the index of the lagging relay among the selected shards.
+        // `obstacle` describes what is not delivered yet. `shard` is the position of the lagging relay in this list, which has all
+        // shards unless `--shard` selects one.
         let shards = config.selected_shards();
         let lagging_shard = shards.get(shard).unwrap_or(&config);
         let causes = runtime.block_on(find_delay_causes(lagging_shard));
@@ -89,7 +90,9 @@ async fn find_delay_causes(config: &Config) -> Vec<Failure> {
         return vec![problem];
     }
 
+    // Check the database and the sinks directly.
     let mut causes = diagnose(config).await;
+    // `blocked_by` is the unsettled event that keeps the relay's position from advancing.
     if let Some(status) = status
         && let Some(blocker) = status.relay.blocked_by
     {

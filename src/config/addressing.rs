@@ -1,5 +1,8 @@
 //! Describes how each kind of sink names its destinations. Routing and the commands follow these rules, so they need
 //! no special cases for the kind of sink. Kafka's rules are here, and those of HTTP and NATS are with their settings.
+//!
+//! A route gives its destination as a *template*, such as `orders.${region}`, whose placeholders are filled from each row's columns.
+//! A [`Field`] is a value in the YAML file, with its location for error messages.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText, is_legal_topic_name, target};
@@ -53,9 +56,9 @@ impl NameRules {
     ) -> Result<TemplateText, ConfigError> {
         let example_name = match template.literal() {
             Some(constant_name) => constant_name,
-            // A regex rewrites the rendered name, so the result is unknown without a row.
+            // `rename` is a regex replacement that is applied after the placeholders are filled, so its result depends on the row.
             None if template.rename.is_some() => return Ok(template),
-            // Every placeholder gets a value that is valid for all sinks.
+            // Fill every placeholder with `x`, which all sinks allow, so that only the literal parts can fail the check.
             None => template.filled_with("x"),
         };
         if !(self.is_valid)(&example_name) {

@@ -103,12 +103,14 @@ const RESERVED_LABELS: [&str; 4] = ["alertname", "severity", "relay", "slot"];
 pub(super) fn parse_alerts(field: &Field<'_>) -> Result<AlertsConfig, ConfigError> {
     let keys = &["alertmanager", "webhook", "repeat", "labels", "runbooks", "defaults", "rules"];
     let fields = field.map_with_keys(keys)?;
+    // The value is either one receiver or a list of them.
     let alertmanagers = fields.get("alertmanager").map(Field::one_or_more).unwrap_or_default();
     let alertmanagers =
         alertmanagers.iter().map(|field| parse_receiver(field, ReceiverKind::Alertmanager));
     let webhook = fields.get("webhook").map(|field| parse_receiver(field, ReceiverKind::Webhook));
     Ok(AlertsConfig {
         receivers: alertmanagers.chain(webhook).collect::<Result<_, _>>()?,
+        // The second argument of `read_or` is the default, written as in the file.
         repeat: fields
             .read_or("repeat", "1m", |field| field.duration_at_least(Duration::from_secs(1)))?,
         labels: fields.read("labels", parse_labels)?.unwrap_or_default(),

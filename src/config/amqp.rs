@@ -235,6 +235,7 @@ mod tests {
             assert!(error.contains(expected_error), "{text}: {error}");
             assert!(!error.contains("hush"), "{error}");
         }
+        // AMQP limits a name to 255 bytes.
         let long = format!("amqp://host/{}", "v".repeat(256));
         assert!(AmqpUrl::parse(&long).unwrap_err().contains("more than 255 bytes"));
     }

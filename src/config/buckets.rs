@@ -94,6 +94,7 @@ impl MinuteFormat {
             Self::Epoch(units_per_minute) => name.parse::<i64>().ok()? / units_per_minute,
             Self::Pattern { pattern, zone } => parse_local_minute(pattern, name)? - zone,
         };
+        // The parsing above tolerates trailing text and times within a minute. Formatting the result again rejects such names.
         (self.bucket_name(minute) == name).then_some(minute)
     }
 }
@@ -148,6 +149,7 @@ pub(super) fn parse_buckets(field: &Field<'_>) -> Result<Buckets, ConfigError> {
     let requirement = "must be `epoch_minutes`, `epoch_seconds`, `epoch_millis`, or a pattern with each of \
                 `%Y`, `%m`, `%d`, `%H` and `%M` once";
     let find_epoch_format = |text: &str| EPOCH_FORMATS.into_iter().find(|(name, _)| *name == text);
+    // The second argument of `read_or` is the default as YAML, where a value that starts with `%` needs quotes.
     let pattern = fields.read_or("minutes", "'%Y-%m-%dT%H:%M'", |field| {
         field.valid_text(requirement, |text| {
             find_epoch_format(text).is_some() || is_valid_pattern(text)
@@ -234,6 +236,7 @@ mod tests {
 
     #[test]
     fn malformed_bucket_names_have_no_minute() {
+        // The names are empty, too short, too long, in month 13, and with a sign in the month.
         for name in ["", "2026010203", "20260102030405", "202613020304", "2026+1020304"] {
             assert_eq!(pattern("%Y%m%d%H%M", 0).minute_of(name), None, "{name}");
         }

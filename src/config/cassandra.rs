@@ -63,8 +63,8 @@ pub struct CassandraConfig {
     pub keyspace: String,
     pub table: String,
     pub columns: OutboxColumns,
-    /// The outbox table as routing sees it. It maps roles to the default column names, which events carry even if
-    /// `columns` has other names.
+    /// The mapping of roles to columns, in the form that the router also uses for PostgreSQL. It always has the default column names,
+    /// such as `key` and `value`, because the backend gives an event's columns those names whatever they are called in Cassandra.
     pub event_table: TableConfig,
     pub lock_table: String,
     /// The names of the lock table's columns for the group, topic, partition, offset and lock expiry, in that order.
@@ -91,7 +91,8 @@ pub struct CassandraConfig {
     pub lease: Duration,
     /// How long retention keeps processed rows. With `None`, they are never deleted.
     pub keep: Option<Duration>,
-    /// Whether the events that a sweep sends get a header that keeps a receiver from discarding them as duplicates.
+    /// Whether a sweep adds a header to its events. A sweep repeats some delivered events on purpose, and the header keeps
+    /// a receiver that deduplicates from discarding them.
     pub adds_sweep_header: bool,
 }
 
@@ -142,8 +143,9 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
     }
 
     let fields = &field.map_with_keys(&KEYS)?;
-    // The second argument of `require` is a placeholder, with which `config validate` continues after an error. That of
-    // `read_or` is the default, as YAML.
+    // `read_or(key, default, parser)` reads an optional key, whose default is written as YAML.
+    // `require(key, substitute, parser)` reads a mandatory key. Its substitute, such as "unset" or "64", is not a default. It only
+    // lets `config validate` go on to find further errors after it has reported this key as missing or invalid.
     let keyspace = fields.require("keyspace", "unset", parse_identifier)?;
     let table = fields.read_or("table", "outbox_events", parse_identifier)?;
     let partitions =
@@ -155,10 +157,11 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
         ("all", ReadConsistency::All),
     ];
     let is_valid_group = |name: &str| !name.is_empty() && !name.contains('/');
-    let second = Duration::from_secs(1);
+    let min_lease = Duration::from_secs(2);
+    let min_retention = Duration::from_secs(60);
 
     Ok(CassandraConfig {
-        // `config::root` sets this once it has parsed the sinks.
+        // The sinks are not parsed yet. `config::root` sets this afterwards if one of them deduplicates events.
         adds_sweep_header: false,
         contact_points: fields.require("contact_points", "unset", parse_contact_points)?,
         datacenter: fields.read("datacenter", Field::non_empty_text)?,
@@ -195,11 +198,11 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
         poll_interval: fields
             .read_or("poll_interval", "1s", |field| field.duration_at_least(MIN_POLL_INTERVAL))?,
         limits: SizeLimits::read(fields)?,
-        lease: fields
-            .read_or("lease", "15s", |field| parse_duration_at_least(field, 2 * second))?,
+        lease: fields.read_or("lease", "15s", |field| parse_duration_at_least(field, min_lease))?,
         keep: fields.read("retention", |field| {
-            let retention = super::table::retention_fields(field, &["keep"])?;
-            parse_duration_at_least(retention.need("keep")?, 60 * second)
+            let allowed_keys = ["keep"];
+            let retention = super::table::retention_fields(field, &allowed_keys)?;
+            parse_duration_at_least(retention.need("keep")?, min_retention)
         })?,
     })
 }

@@ -91,8 +91,9 @@ pub(super) fn parse_cloudevents(
     let source = fields.need("source")?.template()?;
     let mut event_type = fields.read_or("type", "${event_type}", Field::template)?;
     if fields.get("type").is_none() {
-        // Only templates with a location in the file are checked for missing columns. `type` is required, so its
-        // default gets the location of this section, where a missing column is then reported.
+        // The relay later checks that the table has the columns that a template names. That check skips default templates, which have
+        // no location in the file. But every CloudEvent needs a `type`, so give this default the location of the `cloudevents` section,
+        // where a missing `event_type` column is then reported.
         event_type.location = field.location;
     }
 
@@ -144,9 +145,10 @@ fn optional_attribute(name: &str, value: TemplateText) -> AttributeConfig {
     AttributeConfig { name: name.to_owned(), value, is_required: false }
 }
 
-/// Returns the template `${name}`, without filters, which yields the value of the column with that role.
+/// Returns the template `${name}`, which yields the unchanged value of the column with that role.
 fn role_template(name: &str) -> TemplateText {
-    let parts = vec![TemplatePart::Placeholder(name.to_owned(), Vec::new())];
+    let no_filters = Vec::new();
+    let parts = vec![TemplatePart::Placeholder(name.to_owned(), no_filters)];
     TemplateText { parts, ..TemplateText::default() }
 }
 

@@ -34,10 +34,12 @@ pub(super) fn parse_secret_command(field: &Field<'_>) -> Result<SecretCommand, C
 
     // A shell in the list, as in `[bash, -c, SCRIPT]`, expands `$NAME` in its arguments.
     let is_shell = |word: &Field<'_>| {
+        // This is the word as it is written in the file, before any `${env:…}` is replaced.
         let Ok(path) = word.unexpanded_text() else { return false };
         let file_name = path.rsplit('/').next().unwrap_or(path);
         SHELLS.contains(&file_name)
     };
+    // The shell need not be the first word, as in `[timeout, 5, sh, -c, SCRIPT]`. The words before it keep their warnings.
     for argument in words.iter().skip_while(|word| !is_shell(word)) {
         field.context.mistakes.withdraw_warning(argument.location);
     }

@@ -40,6 +40,7 @@ impl MatchConfig {
             };
             is_listed || self.accepts(short.as_bytes()) || self.accepts(long.as_bytes())
         };
+        // A boolean has only two values, so try both and list those that this condition accepts. `false` is first to keep the list sorted.
         let accepted = [("f", "false"), ("t", "true")].into_iter().filter(is_accepted);
         Self::Texts(accepted.map(|(_, long)| long.to_owned()).collect())
     }

@@ -28,7 +28,7 @@ pub struct ConvertersConfig {
     /// `table.expand.json.payload`.
     pub expand_payload: Option<Expansion>,
     pub types: TypeModes,
-    /// The schema name for a value that is an envelope, which is an object with the payload and other columns.
+    /// The name of the Kafka Connect schema for a message value that wraps the payload and other columns in one object.
     pub schema_name: Option<TemplateText>,
     /// The parts, key or value, in which a `bytea` is sent as raw bytes instead of through the converter. This imitates
     /// Debezium's `BinaryDataConverter` with a delegate converter.
@@ -119,7 +119,9 @@ pub(super) fn parse_converters(field: &Field<'_>) -> Result<ConvertersConfig, Co
     let fields = field.map_with_keys(&KEYS)?;
     let all = [Converter::Simple, Converter::String, Converter::Json, Converter::JsonWithSchema];
     let header_choices = all.map(|converter| (converter.name(), converter));
+    // `simple` applies only to headers.
     let [_simple, key_or_value_choices @ ..] = header_choices;
+    // The second argument of `read_or` is the default, written as in the file.
     let read_flag = |key| {
         fields.read_or(key, "false", |field| field.choice(&[("true", true), ("false", false)]))
     };

@@ -110,13 +110,14 @@ fn parse_queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigE
                 "invalid queue name `{name}`: the only supported placeholder is `{EXCHANGE_PLACEHOLDER}`"
             ));
         }
-        // Such a name is valid, so it only gets a warning.
+        // `$exchange` without braces was probably meant as the placeholder. It is valid in a queue name, so it only gets a warning.
         if name.contains("$exchange") {
             let mistake = LikelyMistake {
                 message: format!(
                     "queue name `{name}` has `$exchange` as literal text, because a placeholder needs braces"
                 ),
                 correction: format!("write `{EXCHANGE_PLACEHOLDER}`"),
+                // There is no advice on how to silence the warning if the user really means the text `$exchange`.
                 advice_if_literal: None,
             };
             field.context.mistakes.record_warning(value.key_location, mistake);

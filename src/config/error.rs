@@ -11,7 +11,7 @@ use crate::primitives::failure::Failure;
 /// If an unknown name resembles no valid one, the error lists all valid names, provided there are at most this many.
 const MAX_LISTED_NAMES: usize = 4;
 
-/// A name resembles a longer one that starts with it only if it has at least this length.
+/// Two names are similar if one is a prefix of the other, like `slot` and `slotname`, and that prefix is at least this long.
 const MIN_PREFIX_BYTES: usize = 3;
 
 /// The normalized Damerau-Levenshtein similarity from which one name counts as a typo of another.
@@ -68,7 +68,8 @@ impl ConfigError {
         Self::invalid(location, format!("unknown {kind} `{name}`{suggestion}"))
     }
 
-    /// Makes the location relative to the whole file, for an error in an embedded text that begins on `line`.
+    /// Makes the location relative to the whole file, if only an excerpt that begins on `line` was parsed. For example, `import` parses
+    /// the JSON within a shell script.
     #[must_use]
     pub(crate) fn shifted_to_line(self, line: u32) -> Self {
         Self { location: self.location.shifted_to_line(line), ..self }
@@ -137,6 +138,7 @@ fn similarity(a: &str, b: &str) -> Option<f64> {
     let is_prefix =
         a.len().min(b.len()) >= MIN_PREFIX_BYTES && (a.starts_with(b) || b.starts_with(a));
     let is_typo = strsim::normalized_damerau_levenshtein(a, b) >= MIN_TYPO_SIMILARITY;
+    // The score only ranks the candidates that qualify. Jaro-Winkler favors those that begin with the same letters.
     (is_prefix || is_typo).then(|| strsim::jaro_winkler(a, b))
 }
 

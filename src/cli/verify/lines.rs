@@ -2,6 +2,15 @@
 //!
 //! A summary comes first. Each kind of *deviation* between the outbox and Kafka, such as missing or duplicate events,
 //! follows with its count, examples and fixes. A line with an empty label continues the section above it.
+//!
+//! These fields of a [`VerifyReport`] need an explanation:
+//!
+//! - `stale`: the keys whose last record in Kafka is a duplicate of an older event.
+//! - `copies`: the duplicate records.
+//! - `missing` and `absent`: the events that are not in Kafka. Absent ones have a valid reason, such as being parked.
+//! - `elsewhere`: the events that an earlier configuration dropped or sent to another destination.
+//! - `not_read`: the number of events for each sink other than Kafka, which cannot be read back.
+//! - `notes`: the checks that were skipped.
 
 use super::receipts;
 use crate::admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
@@ -44,7 +53,8 @@ pub(super) fn format_report(report: &VerifyReport) -> Vec<StatusLine> {
             "{} whose last record is a duplicate of an older event",
             counted(stale.count, "key")
         );
-        push_deviation(&mut lines, "stale", stale, "", Tone::Bad, text);
+        let text_if_none = "";
+        push_deviation(&mut lines, "stale", stale, text_if_none, Tone::Bad, text);
         lines.extend(fix_lines(stale));
     }
 
@@ -94,8 +104,7 @@ fn summary(report: &VerifyReport) -> StatusLine {
         return line(format!("failed: {}", problems.join(", ")), Tone::Bad);
     }
 
-    // `elsewhere` has the events that an earlier configuration dropped or sent to another destination. `notes` lists
-    // the skipped checks, and `not_read` counts the events of sinks other than Kafka.
+    // The check has passed, so all of `report.events` were found. Those found in the topic of an earlier configuration count too.
     let elsewhere = &report.elsewhere;
     let found_count = report.events + elsewhere.found;
     let found = counted(found_count, "event");

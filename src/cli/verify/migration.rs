@@ -36,6 +36,7 @@ pub(super) fn format_report(report: &MigrationReport) -> Vec<StatusLine> {
         lines.push(StatusLine::new("ignored", text));
     }
 
+    // These topics are not in the configuration, but Debezium may have written them.
     if !report.possible_topics.is_empty() {
         let topics = format_topic_list(&report.possible_topics);
         let text = format!(
@@ -55,6 +56,7 @@ fn summary(report: &MigrationReport) -> StatusLine {
         let text = "failed: nothing was compared, because no Debezium records were found; check the brokers, topics and time range";
         (text.to_owned(), Tone::Bad)
     } else if report.different > 0 {
+        // `different` counts the records that have at least one difference.
         (format!("failed: differences in {} of {records}", report.different), Tone::Bad)
     } else if report.without_row + report.ignored > 0 || !report.unverified.is_empty() {
         (

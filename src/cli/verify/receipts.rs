@@ -22,6 +22,7 @@ pub(super) fn missing_cause_lines(causes: &MissingCauses) -> Vec<StatusLine> {
             "delivered to an earlier topic, and no longer there; it may have been recreated or truncated",
         ),
         (
+            // A trial without a sink prints its events. If it has used the relay's slot, the relay never sees those events.
             causes.printed,
             "only printed, through sink `stdout`; a trial with `pgoutbox run --url` may have taken over from the relay",
         ),

@@ -15,7 +15,7 @@ pub enum AlertMetric {
     ParkedEvents,
     ParkedBytes,
     ParkedKeys,
-    /// How full `pgoutbox.parked` is, as a fraction of its limit on events or on bytes, whichever is closer.
+    /// How full `pgoutbox.parked` is. The table has one limit on events and one on bytes, and this is the larger of the two fractions.
     ParkedShare,
     /// The number of events that are held in memory because they were rejected, or wait behind a rejected event.
     WaitingEvents,
@@ -29,7 +29,7 @@ pub enum AlertMetric {
     SlotUnreadWalBytes,
     /// The age of the oldest WAL that is not confirmed.
     SlotLagSeconds,
-    /// How far a relay that reads Cassandra is behind, not counting its configured `delay`.
+    /// How far a relay that reads Cassandra is behind, not counting the `delay` for which it deliberately leaves new rows unread.
     LagSeconds,
     /// The number of buckets (partitions of a Cassandra outbox) that have rows but that the relay does not read.
     UnreadBuckets,
@@ -225,7 +225,7 @@ impl AlertMetric {
             Unit::Bytes => show_bytes(value),
             Unit::Seconds => show_seconds(value),
             Unit::WalStatus => {
-                // The value is an index. It is rounded up, and one beyond the end counts as the worst status.
+                // The value is an index into `WAL_STATUSES`. A fraction is rounded up, and an index that is too large means `lost`.
                 let mut indexed_statuses = WAL_STATUSES.into_iter().zip(0_u8..);
                 let found = indexed_statuses.find(|(_, index)| f64::from(*index) >= value);
                 found.map_or("lost", |(status, _)| status).to_owned()

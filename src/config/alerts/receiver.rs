@@ -3,6 +3,8 @@
 //!
 //! Only the scheme, host and port of an address are ever shown: user, password, path and query may each
 //! be a secret.
+//!
+//! A [`Field`] is one YAML value with its location. [`Fields`] has the entries of a YAML map, and its `field` is the map itself.
 
 use hyper::Uri;
 
@@ -148,8 +150,9 @@ fn parse_url(
     let credentials = userinfo.map(|userinfo| parse_userinfo(field, userinfo)).transpose()?;
     let has_path_or_query = url.trim_end_matches('/') != address;
     if has_path_or_query || credentials.is_some() {
-        // `config show` must print only the address.
-        field.context.annotations.record_secret(field, &format!("{address}/"));
+        // These parts may be secret, so tell `config show` to print the address and redact the rest.
+        let visible_prefix = format!("{address}/");
+        field.context.annotations.record_secret(field, &visible_prefix);
     }
     Ok((Secret::new(url), address, credentials))
 }

@@ -2,6 +2,8 @@
 //!
 //! A rule fires while its metric is beyond its *threshold*, on the side that its *bound* gives: above or below. The
 //! alert resolves once the metric has returned to the *clear threshold*, which is `clear` in the file.
+//!
+//! A [`Field`] is one YAML value, and [`Fields`] has the entries of a YAML map. `read_or` takes a key, its default as YAML, and a parser.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -139,7 +141,7 @@ pub(super) fn parse_rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigE
             let metric = find_metric(metric_name, field)?;
             parse_rule(metric, field, &defaults)
         })?;
-        // `config validate` records the error of an invalid rule, and continues with the next one.
+        // `parsed` is `None` for an invalid rule during `config validate`, which collects all errors instead of stopping at the first.
         let Some((configured, enabled)) = parsed else { continue };
 
         let name = configured.name.clone();
@@ -153,6 +155,7 @@ pub(super) fn parse_rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigE
             return Err(ConfigError::invalid(settings.key_location, message));
         }
     }
+    // A default rule that the file does not mention has no entry, and stays enabled.
     rules.retain(|rule| enabled_by_name.get(&rule.name) != Some(&false));
     Ok(rules)
 }
@@ -260,6 +263,7 @@ fn parse_thresholds(
     };
 
     let clear = read("clear")?.unwrap_or(default_clear);
+    // The clear threshold must not be on the firing side of the threshold, as in `{above: 5, clear: 6}`.
     if bound.is_past(clear, threshold) {
         let side = bound.name();
         let message = format!(
@@ -282,6 +286,7 @@ fn parse_threshold(metric: M, field: &Field<'_>) -> Result<f64, ConfigError> {
         }
         Unit::Flag => field.choice(&[("0", 0.0), ("1", 1.0)]),
         Unit::WalStatus => {
+            // A status is compared by its index, from the best to the worst.
             let [reserved, extended, unreserved, lost] = WAL_STATUSES;
             field.choice(&[(reserved, 0.0), (extended, 1.0), (unreserved, 2.0), (lost, 3.0)])
         }

@@ -1,6 +1,19 @@
 //! Tests the parsing of whole `alerts` sections, and the error that each invalid section produces.
 //!
 //! Every secret in these tests contains `hush`, so that a leak is easy to detect.
+//!
+//! Parsed thresholds are in seconds or bytes. The tests rely on these default rules from `rule.rs`:
+//!
+//! | Name | Metric | Settings |
+//! |---|---|---|
+//! | `PgoutboxBacklog` | `window_events` | Fires above 10,000, and clears at 5,000 |
+//! | `PgoutboxSlotLagBytes` | `slot_confirmed_lag_bytes` | Has the runbook `slot-lag-bytes.md` |
+//! | `PgoutboxSlotLagSeconds` | `slot_lag_seconds` | Fires after 30 s above 5 minutes, and clears at 1 minute |
+//! | `PgoutboxSlotExhaustion` | `slot_seconds_to_exhaustion` | Is a warning below 6 hours |
+//! | `PgoutboxSlotExhaustionImminent` | `slot_seconds_to_exhaustion` | Is critical below 1 hour |
+//! | `PgoutboxHalted` | `halted` | Fires above 0 |
+//!
+//! `slot_safe_wal_bytes` and `window_bytes` have no default rule. A new rule is by default a warning, and is named after its metric.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -98,6 +111,7 @@ fn receivers_and_rules_are_parsed_with_all_their_settings() {
 
     let [_, with_tls, with_url_credentials, webhook] = &*alerts.receivers else { panic!("four") };
     assert_eq!(with_tls.url.expose(), "https://[::1]:9093/prefix");
+    // A relative path is resolved against the directory of the configuration file.
     assert_eq!(with_tls.tls.ca_file, Some(PathBuf::from("/etc/ca.pem")));
     let Some(Credentials::Password { username, password }) = &with_url_credentials.credentials
     else {
@@ -109,7 +123,7 @@ fn receivers_and_rules_are_parsed_with_all_their_settings() {
     assert_eq!(token.expose(), "hush-token");
     assert_eq!(alerts.repeat, Duration::from_secs(300));
 
-    // A rule that overrides a default inherits the settings that it omits.
+    // A rule that overrides a default inherits the settings that it omits. But a new threshold also becomes the clear threshold.
     let lag = find_rule(&alerts, "PgoutboxSlotLagBytes");
     let gib = 1_073_741_824.0;
     assert_eq!(
@@ -147,7 +161,8 @@ fn an_override_keeps_the_position_of_its_default_rule() {
     let mut expected = names(&parse("  {}").unwrap());
     expected.retain(|name| name != "PgoutboxSlotLagSeconds");
     expected.push("Ours".to_owned());
-    // The list has a new rule, two overrides and a disabled default. `format!` adds the outer braces of `rules`.
+    // The resulting list has a new rule, two overrides and a disabled default:
+    //   [{halted: {above: 0, name: Ours}}, {halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}}]
     let rules =
         "halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}";
     let alerts = format!("  rules: [{{halted: {{above: 0, name: Ours}}}}, {{{rules}}}]");
