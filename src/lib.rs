@@ -84,7 +84,7 @@ pub mod internals {
         pub use crate::postgres::store::worker as store;
         pub use crate::postgres::table::{scan, sql};
     }
-    /// The tracker and the stored state, for the simulation.
+    /// The state machine that tracks a PostgreSQL session's progress, and the state that it stores, for `tests/simulation`.
     pub mod progress {
         pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::source::progress::{
@@ -123,7 +123,7 @@ pub mod internals {
         pub use crate::postgres::replication::{Connection, Frame, Stream};
         pub use crate::primitives::window::Window;
     }
-    /// The resender and its stored state, for the simulation.
+    /// The state machine that runs a resend, and the state that it stores, for `tests/simulation`.
     pub mod resend {
         pub use crate::postgres::jobs::resend::machine::{
             ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, SelectedTable,

@@ -4,7 +4,8 @@
 //! rejects the librdkafka properties that would break the relay's guarantees on delivery and order.
 //!
 //! A [`Field`] is a YAML value with its location. Its methods that *record* an error do so only under `config validate`,
-//! which continues in order to list every mistake. Otherwise they return the error.
+//! which continues in order to list every mistake. Otherwise they return the error. `read` parses an optional key of a map, and `read_or`
+//! also takes the key's default as YAML text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -62,7 +63,8 @@ pub struct KafkaConfig {
     pub min_producers: usize,
     /// The upper limit of the producer pool.
     pub max_producers: usize,
-    /// The brokers' `producer.id.expiration.ms`, as the user states it. If a broker reports a shorter one, that applies.
+    /// How long the brokers remember an idle idempotent producer (`producer.id.expiration.ms`), as the user states it. If a broker reports
+    /// a shorter time, the sink uses the broker's.
     pub producer_expiry: Option<Duration>,
 }
 
@@ -139,8 +141,10 @@ impl SinkConfig {
         }
     }
 
-    /// Whether both sinks connect to the same servers. With `with_client_settings`, Kafka sinks must also have the same
-    /// librdkafka properties, because those can cause errors in the client itself.
+    /// Whether both sinks connect to the same servers. The caller uses this to decide whether two sinks have failed for the same reason.
+    ///
+    /// With `with_client_settings`, Kafka sinks must also have the same librdkafka properties. That is for a failure that comes from the
+    /// client library instead of a broker, and so may be caused by those properties.
     pub fn has_same_servers(&self, other: &Self, with_client_settings: bool) -> bool {
         match self {
             Self::Kafka(a) => {
@@ -268,7 +272,7 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "max_producers",
         "producer_expiry",
     ])?;
-    // "unset:9092" is a placeholder, with which `config validate` continues after an error.
+    // If `brokers` is missing or invalid, `config validate` continues with the dummy value "unset:9092".
     let brokers = fields.require("brokers", "unset:9092", parse_brokers)?;
     let (mut properties, password_file) =
         fields.read("properties", parse_properties)?.unwrap_or_default();
@@ -422,6 +426,7 @@ fn forbidden_reason(name: &str) -> Option<&'static str> {
         | "produce.offset.report"
         | "statistics.interval.ms"
         | "internal.termination.signal" => INTERNAL,
+        // These properties hold pointers to callbacks and comparison functions.
         _ if name.ends_with("_cb") || name.ends_with("_cmp") => INTERNAL,
         _ if name.starts_with("test.") => INTERNAL,
         _ if name.starts_with("sasl.kerberos.") => "GSSAPI is not supported",

@@ -4,8 +4,11 @@
 
 #[cfg(feature = "cassandra")]
 use super::CassandraConfig;
-use super::field::{Field, Fields};
+use super::field::{Field, Fields, KIB, MIB};
 use super::{ConfigError, PostgresConfig, Sharding, TableConfig, postgres};
+
+const GIB: usize = 1024 * MIB;
+const TIB: usize = 1024 * GIB;
 
 /// The selected backend and its settings.
 #[derive(Clone, Debug)]
@@ -81,7 +84,7 @@ impl SourceConfig {
         }
     }
 
-    /// Whether Kafka sinks may delay events to batch them.
+    /// Whether Kafka sinks may delay events to batch them. With Cassandra, they always may.
     pub fn batches_adaptively(&self) -> bool {
         self.postgres().is_none_or(|it| it.batches_adaptively)
     }
@@ -97,9 +100,9 @@ impl SizeLimits {
     /// Reads the limits from a backend's section. The second argument of `read_or` is the default, as YAML.
     pub(super) fn read(source: &Fields<'_>) -> Result<Self, ConfigError> {
         let (window_bytes, window_events) = source.read_or("window", "{}", parse_window)?;
-        // The allowed range is 1 KiB to 1 GiB. PostgreSQL itself holds no larger value.
+        // PostgreSQL itself cannot store a value above 1 GiB.
         let max_event_size =
-            source.read_or("max_event_size", "16MiB", |f| f.bytes_between(1 << 10, 1 << 30))?;
+            source.read_or("max_event_size", "16MiB", |field| field.bytes_between(KIB, GIB))?;
         Ok(Self { window_bytes, window_events, max_event_size })
     }
 }
@@ -124,8 +127,7 @@ pub(super) fn parse_source(field: &Field<'_>) -> Result<SourceConfig, ConfigErro
 /// Parses `window`, and returns its limit in bytes and its limit in events.
 fn parse_window(field: &Field<'_>) -> Result<(usize, usize), ConfigError> {
     let fields = field.map_with_keys(&["bytes", "events"])?;
-    // The allowed range is 1 MiB to 1 TiB.
-    let bytes = fields.read_or("bytes", "16MiB", |f| f.bytes_between(1 << 20, 1 << 40))?;
+    let bytes = fields.read_or("bytes", "16MiB", |field| field.bytes_between(MIB, TIB))?;
     let events = fields.read_or("events", "15000", Field::positive_integer)?;
     Ok((bytes, events))
 }

@@ -2,6 +2,9 @@
 //!
 //! Names are written as in SQL. A `*` outside of double quotes is a wildcard, which turns the entry into a
 //! [`TablePattern`].
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
+//! also takes the key's default as YAML text.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use super::schedule::parse_schedule;
 use super::{ConfigError, ScheduleConfig, TablePattern};
 use crate::primitives::unit::parse_duration;
 
-/// The roles of columns, as `outbox::Role::name` gives them.
+/// The names of the roles, which are the keys that `columns` may have. They must match `outbox::Role::name`.
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
 
 /// The keys that one entry of `tables` may have.
@@ -27,7 +30,7 @@ const KEYS: [&str; 9] = [
     "on_truncate",
 ];
 
-/// The shortest `retention.keep`. With a shorter one, rows might as well be deleted immediately.
+/// The lower limit of `retention.keep`, which is how long processed rows stay in the table.
 const MIN_RETENTION: Duration = Duration::from_secs(60);
 
 /// The settings of one outbox table. Names are unquoted and case-sensitive, as in PostgreSQL's catalog.
@@ -35,9 +38,9 @@ const MIN_RETENTION: Duration = Duration::from_secs(60);
 pub struct TableConfig {
     pub schema: String,
     pub table: String,
-    /// A column or a constant for each role that the file names (`Role::name` is the key).
+    /// The column or constant for each role that the configuration assigns explicitly, keyed by a name in [`ROLES`].
     pub columns: BTreeMap<String, ColumnConfig>,
-    /// Columns that make the ordering key instead of (aggregate type, aggregate id).
+    /// The columns of the ordering key. If this is empty, the key is the aggregate type and the aggregate ID.
     pub order_by: Vec<String>,
     /// The status column, if one is configured.
     pub mark: Option<MarkConfig>,
@@ -61,7 +64,7 @@ pub struct MarkConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetentionConfig {
     pub keep: Duration,
-    /// The column that says when a row was written, if the file names it.
+    /// The column that says when a row was written, if the configuration names one.
     pub column: Option<String>,
 }
 
@@ -153,7 +156,7 @@ pub(super) fn parse_tables(
     let mut tables = Vec::<TableConfig>::new();
     let mut patterns = Vec::new();
     for item in field.list()? {
-        // When a command collects all errors of a file, an invalid entry is recorded and skipped.
+        // `config validate` reports all errors at once. For an invalid entry, it records the error and gets `None`.
         let Some((table, has_wildcards)) = item.read_or_record_error(parse_table)? else {
             continue;
         };
@@ -312,7 +315,7 @@ fn parse_names(text: &str) -> Result<Vec<(String, bool)>, String> {
 
 /// Parses one SQL identifier. Returns it without quotes, and whether it contains a wildcard.
 ///
-/// An unquoted name must be one that SQL would not change, so that nobody has to guess whether `Outbox` means
+/// SQL folds an unquoted name to lower case. Upper case therefore needs quotes here, so that nobody has to guess whether `Outbox` means
 /// `outbox`. Between double quotes, `""` stands for one quote, and `*` is an ordinary character.
 fn parse_name(text: &str) -> Result<(String, bool), String> {
     let name = match text.strip_prefix('"') {

@@ -82,10 +82,12 @@ mod tests {
             ("a*", "b$1", true),
             ("aa", "b$1", false),
         ] {
+            // For a matching table, this returns the pattern's settings under the table's own name.
             let table = source.table(schema, table);
             assert_eq!(table.is_some(), should_match, "{schema:?}");
             assert!(table.is_none_or(|table| table.schema == schema));
         }
+        // `public.outbox` is not a pattern, so the second pattern is `"a*".b$*`. Its quoted `*` is literal.
         assert_eq!(source.patterns[1].expressions(), (r"(?s)^a\*$", r"(?s)^b\$.*$"));
     }
 }

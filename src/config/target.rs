@@ -2,6 +2,11 @@
 //!
 //! A *target* is the set of templates from which the router computes an event's destination and message key.
 //! Its settings depend on the kind of sink, and a setting for another kind is an error.
+//!
+//! A *template* is text with placeholders such as `${aggregate_type}`. Its method `literal` returns the text if it has no placeholder.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
+//! also takes the key's default as YAML text.
 
 use std::sync::Arc;
 
@@ -34,9 +39,11 @@ impl TargetConfig {
         }
     }
 
-    /// Returns the text of the destination's template, without any URL query, if one of its placeholders looks like
-    /// a key or an ID. Such a template yields unboundedly many destinations, so tracing spans are named after the
-    /// template instead.
+    /// Returns the text of the destination's template if one of its placeholders looks like a key or an ID, as in `/orders/${order_id}`.
+    /// The query string of an HTTP path is ignored and left out.
+    ///
+    /// A tracing span is normally named after its destination. With an ID in the destination, there would be no bound on the number of
+    /// span names, so such spans are named after this text instead.
     pub fn template_with_id(&self) -> Option<String> {
         let (template, key) = match self {
             Self::Topic { topic, key, .. } => (topic, key.as_ref()),
@@ -46,11 +53,13 @@ impl TargetConfig {
 
         let is_id = |name: &str| {
             let last_word = name.rsplit(['_', '.']).next().unwrap_or_default().to_lowercase();
+            // `aggregateid` is Debezium's column name. `@lsn` and `@xid` are placeholders for the event's LSN and transaction ID.
             let has_id_suffix = ["id", "uuid", "key", "aggregateid", "@lsn", "@xid"]
                 .contains(&&*last_word)
                 || name.ends_with("Id");
-            // The only column in the message key counts as an ID, whatever its name.
-            has_id_suffix || key.is_some_and(|key| key.column_names().eq([name]))
+            // If the message key is built from a single column, that column counts as an ID, whatever its name.
+            let is_only_key_column = key.is_some_and(|key| key.column_names().eq([name]));
+            has_id_suffix || is_only_key_column
         };
 
         let mut text = String::new();
@@ -120,7 +129,7 @@ pub(super) fn parse_target(
             };
             Ok(TargetConfig::Topic { topic, key, rules })
         }
-        // Only RabbitMQ has no name rules, because its destinations have two names.
+        // The sink is RabbitMQ. `NameRules` describes a destination with a single name, but RabbitMQ has an exchange and a routing key.
         None => {
             reject_keys_of_other_sinks(
                 fields,

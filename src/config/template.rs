@@ -12,7 +12,10 @@ use super::{ConfigError, Location, Rename, did_you_mean, most_similar};
 /// The placeholders whose value describes the event's origin rather than one of its columns.
 const METADATA_PLACEHOLDERS: [&str; 4] = ["@lsn", "@commit_time", "@xid", "@table"];
 
-/// The longest short string of AMQP 0-9-1, in bytes.
+/// Kafka's limit on the length of a topic name.
+const MAX_TOPIC_NAME_BYTES: usize = 249;
+
+/// The maximum length of an exchange name or routing key, which AMQP 0-9-1 encodes with a one-byte length.
 pub(crate) const MAX_AMQP_NAME_BYTES: usize = 255;
 
 /// A parsed template. Any `${env:…}` and `${file:…}` has already been replaced with literal text.
@@ -102,7 +105,8 @@ impl TemplateText {
         }
     }
 
-    /// Encodes the template for the route hashes that an unfinished resend stores.
+    /// Describes the template as text for hashing. An unfinished resend stores hashes of the routes, to detect whether they have changed
+    /// when it resumes.
     ///
     /// The result must never change, or a resend would find its routes changed after an upgrade.
     /// It resembles `Debug` output, but does not depend on the names of our types and fields.
@@ -176,7 +180,8 @@ impl TemplateText {
             |text: &str| text.chars().find(|c| !is_topic_char(*c)).map(|c| format!("{c:?}"));
         let yields_number = |filter: &Filter| matches!(filter, Filter::EpochMs | Filter::EpochUs);
 
-        // A regex replacement may remove illegal characters, so only its own literal text is checked, below.
+        // A regex replacement may remove illegal characters from the rendered text. If there is one, the template's parts are therefore
+        // not checked, and the literal text of the replacement is checked instead.
         let parts = if self.rename.is_some() { &[][..] } else { &*self.parts };
         let illegal = parts.iter().find_map(|part| match part {
             TemplatePart::Literal(text) => illegal_char(text),
@@ -188,8 +193,8 @@ impl TemplateText {
                 _ => None,
             },
         });
-        let mut replacement = self.rename.iter().flat_map(|rename| rename.literals());
-        let illegal = illegal.or_else(|| replacement.find_map(illegal_char));
+        let mut replacement_literals = self.rename.iter().flat_map(|rename| rename.literals());
+        let illegal = illegal.or_else(|| replacement_literals.find_map(illegal_char));
 
         let message = match (illegal, self.literal()) {
             (Some(illegal), _) => format!("a topic name cannot contain {illegal}"),
@@ -235,7 +240,7 @@ pub(super) fn parse_placeholder(text: &str) -> Result<TemplatePart, String> {
 /// it, and a broker would reject an illegal name on every retry.
 pub(crate) fn is_legal_topic_name(name: &[u8]) -> bool {
     let legal = name.iter().all(|byte| is_topic_char(char::from(*byte)));
-    (1..=249).contains(&name.len()) && legal && name != b"." && name != b".."
+    (1..=MAX_TOPIC_NAME_BYTES).contains(&name.len()) && legal && name != b"." && name != b".."
 }
 
 fn is_topic_char(c: char) -> bool {

@@ -3,6 +3,7 @@
 //!
 //! A parsed sink or header is a pair of its name and its definition. A placeholder has a name and a list of filters.
 
+use super::field::MIB;
 use super::*;
 
 /// Parses `text` as `pgoutbox.yaml`, in an environment that sets only `PASSWORD` and `BROKERS`.
@@ -35,9 +36,9 @@ fn a_file_with_only_a_url_gets_all_defaults() {
     assert_eq!(config.source.postgres().unwrap().slot, None);
     assert_eq!(config.source.postgres().unwrap().publication, "pgoutbox");
     assert_eq!(config.source.postgres().unwrap().tables, [TableConfig::default()]);
-    assert_eq!(config.source.limits().window_bytes, 16 << 20);
+    assert_eq!(config.source.limits().window_bytes, 16 * MIB);
     assert_eq!(config.source.limits().window_events, 15_000);
-    assert_eq!(config.source.limits().max_event_size, 16 << 20);
+    assert_eq!(config.source.limits().max_event_size, 16 * MIB);
     assert_eq!(config.monitor.interval, Duration::from_secs(5));
 
     assert!(matches!(&*config.sinks, [(name, SinkConfig::Stdout)] if name == "stdout"));
@@ -47,7 +48,7 @@ fn a_file_with_only_a_url_gets_all_defaults() {
     assert_eq!(headers, ["id", "eventType"]);
     let TargetConfig::Topic { topic, key, .. } = &route.target else { panic!("a topic") };
     let key = key.as_ref().unwrap();
-    // The default topic is `outbox.event.${aggregate_type}`, and the default key is `${aggregate_id}`.
+    // The default topic, `outbox.event.${aggregate_type}`, has a literal and a placeholder. The key is only `${aggregate_id}`.
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
 
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
@@ -110,7 +111,7 @@ fn every_key_is_read() {
     assert_eq!(source.password, Some(PasswordSource::Fixed(Secret::new("s3cret"))));
     assert_eq!(source.slot.as_deref(), Some("pgoutbox"));
     assert_eq!(source.publication, "Outbox");
-    assert_eq!((source.limits.window_bytes, source.limits.window_events), (8 << 20, 100));
+    assert_eq!((source.limits.window_bytes, source.limits.window_events), (8 * MIB, 100));
     assert_eq!(source.limits.max_event_size, 1_000_000);
     assert_eq!(source.wal_sender_timeout, Some(Duration::from_secs(30)));
     assert_eq!(config.monitor.interval, Duration::from_secs(1));
@@ -143,6 +144,7 @@ fn sinks_keep_the_files_order() {
     let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("kafka") };
     assert_eq!(kafka.brokers, ["a:9092", "b:9093"]);
     assert_eq!(kafka.properties["linger.ms"].expose(), "5");
+    // Any Kafka property may hold a secret, so `Debug` hides them all.
     assert_eq!(format!("{:?}", kafka.properties["linger.ms"]), "Secret(…)");
 }
 
@@ -162,8 +164,9 @@ fn routes_refer_to_sinks_and_keep_their_templates() {
     let placeholder = |text: &str| TemplatePart::Placeholder(text.to_owned(), Vec::new());
     let TargetConfig::Topic { topic, .. } = &second.target else { panic!("a topic") };
     assert_eq!(topic.parts, [literal("shop."), placeholder("event_type")]);
+    // This is where the topic's value begins in `FULL_CONFIG`, whose first line is empty.
     assert_eq!(topic.location, Location { line: 28, column: 12 });
-    // The configured headers follow the two default ones.
+    // The configured headers follow the two default ones, `id` and `eventType`. In a template, `$$` is a literal `$`.
     let (name, source) = &second.headers[2];
     assert_eq!((name.as_str(), &*source.parts), ("source", &[literal("shop$")][..]));
     assert_eq!(second.headers[3].1.parts, [placeholder("@lsn")]);
@@ -208,7 +211,8 @@ fn exponential_alias_expansion_is_stopped_by_the_value_limit() {
 
 #[test]
 fn nested_anchors_are_stopped_by_the_byte_limit() {
-    // Each of the 200 nested anchors would keep its own copy of the 1,000 values and their paths.
+    // The parser keeps a copy of each anchored value, including the path of every item in it, such as `[0][0][5]`. Here that would be
+    // 200 copies of 1,000 items, whose paths have about 600 bytes each.
     let anchors: String = (0..200).map(|depth| format!("&a{depth} [")).collect();
     let text = format!("{anchors}{}{}", "x, ".repeat(1000), "]".repeat(200));
     let error = parse(&text).unwrap_err();
@@ -279,6 +283,8 @@ fn an_invalid_file_gets_one_error_with_its_location() {
         config_text(SLOT_LINE, &format!("{sinks}        {properties}\n"))
     };
     let routes = |routes: &str| config_text(SLOT_LINE, &format!("{KAFKA_SINK}routes:\n{routes}\n"));
+    // Each case is a file and its error, which begins with `line:column`. The lines given to `config_text` start on line 4, those
+    // given to `routes` on line 8, and those given to `kafka` on line 10.
     let cases: Vec<(String, &str)> = vec![
         // The structure of the file.
         (String::new(), "1:1: `source` is missing"),
@@ -501,7 +507,7 @@ fn every_example_in_the_connectors_folder_parses_without_environment_variables()
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
-    // The count proves that all example files were found.
+    // The folder has 17 YAML files. Checking the count keeps the test from passing without reading them.
     assert_eq!(yaml.map(read).count(), 17);
 }
 
@@ -543,6 +549,7 @@ fn every_key_of_a_rabbitmq_sink_is_read() {
     let [one, two] = &*rabbitmq.servers else { panic!("two servers") };
     let host_port_and_vhost =
         |server: &AmqpUrl| (server.host.clone(), server.port, server.vhost.clone());
+    // 5671 is the default port of `amqps`.
     assert_eq!(host_port_and_vhost(one), ("one".to_owned(), 5671, "/".to_owned()));
     assert_eq!(host_port_and_vhost(two), ("two".to_owned(), 5672, "shop".to_owned()));
     for server in [one, two] {
@@ -550,13 +557,14 @@ fn every_key_of_a_rabbitmq_sink_is_read() {
         assert_eq!((&*server.username, server.password.expose()), ("us@er", "s3cret"));
     }
     assert_eq!(rabbitmq.sasl, Sasl::External);
+    // A relative path is resolved against the directory of the configuration file.
     assert_eq!(rabbitmq.tls.ca_file.as_deref(), Some(Path::new("/etc/ca.pem")));
     let (certificate, key) = rabbitmq.tls.identity.as_ref().unwrap();
     assert_eq!((&**certificate, &**key), (Path::new("/tls/me.pem"), Path::new("/tls/me.key")));
     assert_eq!(rabbitmq.heartbeat, Duration::from_secs(20));
     assert_eq!(rabbitmq.confirm_timeout, Duration::from_secs(60));
     assert_eq!(rabbitmq.max_unsettled_per_key, 32);
-    assert_eq!(rabbitmq.max_message_size, Some(16 << 20));
+    assert_eq!(rabbitmq.max_message_size, Some(16 * MIB));
     let management = rabbitmq.management.as_ref().unwrap();
     assert_eq!(management.url, "https://one:15671");
     assert_eq!(management.username, "watcher");
@@ -569,6 +577,7 @@ fn a_route_to_rabbitmq_has_an_exchange_and_a_routing_key() {
     let config = parse(RABBITMQ_CONFIG).unwrap();
     let literal = |text: &str| TemplatePart::Literal(text.to_owned());
     let placeholder = |text: &str| TemplatePart::Placeholder(text.to_owned(), Vec::new());
+    // Returns the template parts of the exchange and of the routing key, for the route with this index in `RABBITMQ_CONFIG`.
     let parts = |index: usize| match &config.routes[index].target {
         TargetConfig::Exchange { exchange, routing_key } => {
             (exchange.parts.clone(), routing_key.parts.clone())
@@ -597,6 +606,7 @@ fn a_rabbitmq_sink_with_only_a_url_gets_all_defaults() {
 
 #[test]
 fn an_invalid_rabbitmq_sink_or_route_is_rejected_with_its_location() {
+    // Each closure builds a file in which its argument is on line 7. `tls` adds settings to a sink whose URL uses TLS.
     let sink = |keys: &str| {
         config_text(SLOT_LINE, &format!("sinks:\n  tasks:\n    rabbitmq: {{{keys}}}\n"))
     };
@@ -705,6 +715,7 @@ fn an_invalid_rabbitmq_sink_or_route_is_rejected_with_its_location() {
 /// The setting `gather` is how long the WAL reader pauses to collect events into a batch.
 #[test]
 fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
+    // Returns whether the relay chooses the batching delay itself, given these source settings and Kafka properties.
     let adapts = |source: &str, properties: &str| {
         let text = format!(
             "source: {{postgres: {{url: x, slot: s, {source}}}}}\n\
@@ -738,7 +749,8 @@ fn max_delay_is_divided_among_reader_pause_sink_delay_and_client_linger() {
     assert_eq!(delays_in_micros("3ms", "auto"), [3000, 0, 0]);
     assert_eq!(delays_in_micros("0ms", "auto"), [0, 0, 0]);
     // An explicit `gather` disables the client's linger.
-    assert_eq!(delays_in_micros("40ms", "0ms")[2], 0);
+    let [_, _, client_linger] = delays_in_micros("40ms", "0ms");
+    assert_eq!(client_linger, 0);
 }
 
 #[test]
@@ -747,6 +759,7 @@ fn min_producers_is_between_one_and_max_producers() {
         let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092, {keys}}}}}\n");
         parse(&config_text(SLOT_LINE, &sinks))
     };
+    // By default, `min_producers` is 1 and `max_producers` is 8.
     for (keys, expected) in [("max_producers: 1", 1), ("min_producers: 8", 8)] {
         let (_, sink) = read(keys).unwrap().sinks.remove(0);
         assert!(matches!(sink, SinkConfig::Kafka(it) if it.min_producers == expected), "{keys}");

@@ -142,6 +142,7 @@ mod tests {
     fn latin1_is_read_only_on_request() {
         assert_eq!(decode_or_latin1(b"a=1\nb=\xE9").unwrap(), "a=1\nb=é");
         assert!(error(decode(b"a=1\nb=\xE9")).starts_with("line 2 is not valid UTF-8"));
+        // A UTF-8 byte order mark rules out Latin-1.
         assert!(error(decode_or_latin1(b"\xEF\xBB\xBFb=\xE9")).contains("not valid UTF-8"));
     }
 
@@ -169,7 +170,7 @@ mod tests {
         let mut long = io::repeat(b'#').take(3 * MAX_FILE_SIZE);
         let error = read_bytes(&mut long).unwrap_err();
         assert_eq!(error.to_string(), "the file exceeds the size limit of 8 MiB");
-        // Only one byte more than the size limit was consumed.
+        // `limit` is the number of bytes left unread. Of `3 * MAX_FILE_SIZE`, only `MAX_FILE_SIZE + 1` were consumed.
         assert_eq!(long.limit(), 2 * MAX_FILE_SIZE - 1);
     }
 }

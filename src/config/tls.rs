@@ -1,6 +1,7 @@
 //! Parses the `tls` setting of outgoing connections, such as those to sinks and schema registries.
 //!
-//! The setting only names PEM files, which the client reads when it connects.
+//! The setting only names PEM files, which the client reads when it connects. A `Field` is one YAML value. `Fields` are the entries
+//! of a map, and `Fields::field` is that map itself.
 
 use std::path::PathBuf;
 

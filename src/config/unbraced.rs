@@ -3,12 +3,14 @@
 //! The configuration parser calls this module for each value that it expands, and reports the result as a warning.
 //! Any value can hold a secret, so a warning never quotes the value, except for a column name in a template.
 //! A password can contain `$`, so a `$` in the middle of a word is assumed to be intended.
+//!
+//! A *template* is a value, such as a route's topic, in which `${column}` is filled from each row.
 
 use super::field::Field;
 use super::lint::{is_variable_name, looks_like_column};
 use super::mistakes::LikelyMistake;
 
-/// The SASL user name that Azure Event Hubs requires, after a literal `$`.
+/// Azure Event Hubs requires the literal SASL user name `$ConnectionString`, so this name after a `$` is not a mistake.
 const EVENT_HUBS_USER: &str = "ConnectionString";
 
 /// The characters that separate the parts of a URL, a connection string or a list.

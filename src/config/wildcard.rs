@@ -10,7 +10,8 @@ use super::field::Field;
 use super::mistakes::LikelyMistake;
 use crate::primitives::terminal::is_unprintable;
 
-/// Checks `field`, which is one entry of `match`. `texts` are its values, with variables and files expanded.
+/// Returns a warning if a value of `field`, which is one entry of `match`, looks like a wildcard pattern or a comma-separated list.
+/// `texts` are the entry's values, with `${env:…}` and `${file:…}` expanded.
 pub(super) fn find_in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMistake> {
     let alternatives: Vec<&str> = texts.iter().flat_map(|text| split_at_commas(text)).collect();
     let has_star = texts.iter().any(|text| text.contains('*'));
@@ -57,8 +58,8 @@ fn split_at_commas(text: &str) -> Vec<&str> {
     if text.contains(',') && !items.is_empty() { items } else { vec![text] }
 }
 
-/// Returns whether a warning may show the field's values. A variable or a file may hold a secret, and a control
-/// character cannot be copied from a terminal.
+/// Returns whether a warning may quote the field's values. It may not if a value uses `${env:…}` or `${file:…}`, which may hold a secret.
+/// Nor may it quote a control character, because the user could not copy the suggestion from a terminal.
 fn may_be_shown(field: &Field<'_>) -> bool {
     let is_plain = |written: &str| !written.contains("${") && !written.contains(is_unprintable);
     field.one_or_more().iter().all(|item| item.unexpanded_text().is_ok_and(is_plain))

@@ -1,7 +1,7 @@
 //! Parses YAML text into a tree of [`Field`]s, from which the rest of `config` reads the settings.
 //!
 //! Each field has its line and column, and its *path*, such as `routes[0].topic`. It also refers to the
-//! [`ParseContext`], here called the *expander*, which replaces `${env:…}` and `${file:…}` when the value is read.
+//! [`ParseContext`], which replaces `${env:…}` and `${file:…}` when the value is read.
 //!
 //! The tree is built from the YAML parser's events, not by deserializing. A scalar therefore stays the text that
 //! was written (`password: 0123` keeps its zero), and an error can point at any key or value.
@@ -16,37 +16,37 @@ use super::expand::ParseContext;
 use super::field::{Field, Yaml, join_path};
 use super::{ConfigError, Location};
 
-/// The most values in one file, counting aliases each time: far more than any real file has, and few
-/// enough to stop a file made of aliases of aliases.
+/// The maximum number of values in one file, where each use of an alias counts as a full copy. It is far more than any real file has, but
+/// stops a file whose aliases of aliases expand exponentially.
 const MAX_VALUES: usize = 100_000;
 
-/// The most bytes of text that the tree may have beyond the size of the file, counting aliases each time. The path of
-/// each value counts too, since it repeats the keys above it.
+/// By how many bytes the text in the tree may exceed the size of the file. The tree can be larger because each use of an alias is a full
+/// copy, and because each value stores its path, which repeats all keys above it.
 const MAX_EXPANSION_BYTES: usize = 32 << 20;
 
 /// Parses one of pgoutbox's own files, which may have only one document.
 pub(super) fn parse<'a>(
     text: &'a str,
-    expander: &'a ParseContext<'a>,
+    context: &'a ParseContext<'a>,
 ) -> Result<Field<'a>, ConfigError> {
     let is_foreign = false;
-    let root = Builder::new(text, expander, is_foreign).documents()?.pop();
-    Ok(root.unwrap_or_else(|| Field::empty(expander)))
+    let root = Builder::new(text, context, is_foreign).documents()?.pop();
+    Ok(root.unwrap_or_else(|| Field::empty(context)))
 }
 
 /// Reads another program's file, which may have several documents, tags and repeated keys.
 pub(super) fn parse_foreign<'a>(
     text: &'a str,
-    expander: &'a ParseContext<'a>,
+    context: &'a ParseContext<'a>,
 ) -> Result<Vec<Field<'a>>, ConfigError> {
     let is_foreign = true;
-    Builder::new(text, expander, is_foreign).documents()
+    Builder::new(text, context, is_foreign).documents()
 }
 
 /// Builds the tree from the parser's events, and limits its size.
 struct Builder<'a> {
     text: &'a str,
-    expander: &'a ParseContext<'a>,
+    context: &'a ParseContext<'a>,
     parser: Parser<'a, StrInput<'a>>,
     /// The anchored values so far, by the parser's anchor ID.
     anchors: HashMap<usize, Field<'a>>,
@@ -57,10 +57,10 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn new(text: &'a str, expander: &'a ParseContext<'a>, is_foreign: bool) -> Self {
+    fn new(text: &'a str, context: &'a ParseContext<'a>, is_foreign: bool) -> Self {
         let options = granit_parser::options! { emit_comments: false };
         let parser = Parser::new_from_str_with_options(text, options);
-        Self { text, expander, parser, anchors: HashMap::new(), total: Size::default(), is_foreign }
+        Self { text, context, parser, anchors: HashMap::new(), total: Size::default(), is_foreign }
     }
 
     /// Reads the whole text, and returns the root field of each document.
@@ -118,6 +118,7 @@ impl<'a> Builder<'a> {
                 return Ok(Field { key_location: key.unwrap_or(field.location), ..field });
             }
             Event::Scalar(text, style, _, tag) => {
+                // The value itself was counted above, so only its text is added.
                 self.total.add(Size { values: 0, bytes: text.len() }, self.text, span)?;
                 let plain = style == ScalarStyle::Plain && tag.is_none();
                 match &*text {
@@ -134,17 +135,17 @@ impl<'a> Builder<'a> {
         };
 
         let location = location(&span.start);
-        let expander = self.expander;
         let field = Field {
             path,
             key_location: key.unwrap_or(location),
             location,
             yaml,
-            context: expander,
+            context: self.context,
         };
         if let Some(anchor) = anchor {
             // `anchors` keeps a deep copy with the same paths, which counts toward the size limits too.
-            self.total.add(Size::of(&field, 0), self.text, span)?;
+            let extra_path_bytes = 0;
+            self.total.add(Size::of(&field, extra_path_bytes), self.text, span)?;
             self.anchors.insert(anchor, field.clone());
         }
         Ok(field)
@@ -185,7 +186,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Returns where a scalar's `text` begins in the file, after any opening quote, so that errors can point into it.
-    /// Returns `None` unless the file has exactly that text on one line, which it does not if it uses escapes.
+    /// Returns `None` if the scalar uses escapes or spans several lines, because offsets in `text` then do not correspond to columns.
     fn verbatim_location(&self, text: &str, span: &Span) -> Option<Location> {
         let source = self.text.get(span.start.byte_offset()?..)?;
         let unquoted = source.strip_prefix(['"', '\'']);
@@ -198,7 +199,8 @@ impl<'a> Builder<'a> {
     /// Converts the parser's error, and adds hints for two common causes.
     fn syntax_error(&self, error: &ScanError) -> ConfigError {
         let mut message = format!("not valid YAML: {}", error.info());
-        // The usual mistake: YAML ends a bare `${…}` at the brace inside `{…}` and `[…]`.
+        // Inside a flow collection, `{…}` or `[…]`, YAML reads the braces of an unquoted `${…}` as syntax. That is the likely cause if
+        // the reported line, whose number is one-based, contains `${`.
         let line = error.marker().line().checked_sub(1).and_then(|n| self.text.lines().nth(n));
         if line.is_some_and(|line| line.contains("${")) {
             message.push_str(" (inside `[…]` and `{…}`, put `\"…\"` around `${…}`)");
@@ -207,7 +209,8 @@ impl<'a> Builder<'a> {
         // Web pages and word processors insert no-break spaces. The parser may fail only on the next line, so both
         // the reported line and the one before it are searched.
         let numbered_lines = (1..).zip(self.text.lines());
-        let previous_line_index = error.marker().line().saturating_sub(2);
+        let reported_line_index = error.marker().line().saturating_sub(1);
+        let previous_line_index = reported_line_index.saturating_sub(1);
         let mut nearby_lines = numbered_lines.skip(previous_line_index).take(2);
         if let Some((number, _)) = nearby_lines.find(|(_, line)| line.contains('\u{a0}')) {
             message.push_str(&format!(" (line {number} has a no-break space, U+00A0)"));
@@ -300,6 +303,7 @@ mod tests {
         ] {
             assert!(error(&text).ends_with("expand to more than 32 MiB"));
         }
+        // The text that environment variables add has a separate limit.
         let variables = format!("source: {{postgres: {{url: '{}'}}}}", "${env:X}".repeat(1000));
         assert!(error(&variables).ends_with("expand to more than 64 MiB"));
     }

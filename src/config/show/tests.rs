@@ -1,6 +1,6 @@
 //! Tests that the output of `config show` includes the defaults, can be parsed again, and reveals no secret.
 //!
-//! Every secret in these tests is `hush`, so that a leak is easy to detect.
+//! Every secret in these tests is `hush`, so that a leak is easy to detect. `Config::redacted_yaml` is the text that the command prints.
 
 use serde_json::Value;
 
@@ -86,8 +86,8 @@ fn the_documented_defaults_match_the_parser() {
         }
     }
 
-    // The configuration has every kind of sink and route, so that all their defaults appear. The first argument has
-    // the settings of the source, including a slot, and the second has the other sections.
+    // The configuration has every kind of sink and route, so that all their defaults appear. `config_text` starts a file with a
+    // minimal `source.postgres`, adds its first argument to that section, and appends its second. `SLOT_LINE` sets `slot`.
     let text = config_text(
         &format!("{SLOT_LINE}    messages: [{{prefix: a}}]\n"),
         "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}, \
@@ -108,6 +108,7 @@ fn the_documented_defaults_match_the_parser() {
         let (Some(key), Some(default)) = (code_span(cells[0]), code_span(cells[1])) else {
             continue;
         };
+        // This makes `[]` a path segment of its own, so `routes[].key` is split into `routes`, `[]` and `key`.
         let path = key.replace("[]", ".[]");
         let found = find(&shown, &path.split('.').collect::<Vec<_>>());
         assert_eq!(found, Some(&serde_saphyr::from_str(&default).unwrap()), "{key}");
