@@ -44,7 +44,8 @@ pub async fn rds_tokens(
 async fn find_identity(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
     match Identity::find(iam, region).await {
         Err(failure) if failure.error_code() == Some(sdk_error::INVALID_TOKEN) => {
-            // The SDK rejects a container's authorization token that ends with a newline, so try again without the SDK.
+            // In ECS and EKS, credentials come from a local endpoint that may require an authorization token. AWS's SDK rejects such a token
+            // if it ends with a newline, so query the endpoint directly, with the token trimmed.
             let container = ContainerEndpoint::from_env(iam, region).ok_or(failure)?;
             Box::pin(container.fetch_identity()).await
         }
@@ -70,7 +71,7 @@ fn sign_rds_token(
     user: &str,
     now: SystemTime,
 ) -> Result<Secret, Failure> {
-    // The hosts of a global database are in different regions.
+    // The hosts of an Aurora global database are in different regions, so each token is signed for its own host's region.
     let region = region_of(host).unwrap_or(&identity.region);
     // An IPv6 address needs brackets in a URL.
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
@@ -109,6 +110,10 @@ mod tests {
     /// This is 2015-08-30T12:36:00Z, the time in AWS's own test vectors.
     const SIGNED_AT_SECONDS: u64 = 1_440_938_160;
 
+    const NO_SESSION_TOKEN: Option<&str> = None;
+    const NO_EXPIRY: Option<SystemTime> = None;
+
+    /// Returns the example credentials of AWS's test vectors, for the region `us-east-1`.
     fn identity(session_token: Option<&str>, expiry: Option<SystemTime>) -> Identity {
         let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
         let session_token = session_token.map(str::to_owned);
@@ -133,7 +138,7 @@ mod tests {
                 "7ff2b50b376cb4d151970630573d6291dc128cc5c2a12ffb237f73cc53f67b6c",
             ),
         ] {
-            let Identity { credentials, region } = identity(session_token, None);
+            let Identity { credentials, region } = identity(session_token, NO_EXPIRY);
             let url = format!("https://example.amazonaws.com/{query}");
             // The test vectors are valid for an hour, and our tokens for 15 minutes.
             let hour = 4 * TOKEN_LIFETIME;
@@ -166,7 +171,8 @@ mod tests {
     #[test]
     fn an_msk_token_is_a_signed_url_that_expires_with_its_credentials() {
         let (token, expires) =
-            sign_msk_token(&identity(Some("a/b+c="), None), unix_time(SIGNED_AT_SECONDS)).unwrap();
+            sign_msk_token(&identity(Some("a/b+c="), NO_EXPIRY), unix_time(SIGNED_AT_SECONDS))
+                .unwrap();
         let url = String::from_utf8(URL_SAFE_NO_PAD.decode(token.expose()).unwrap()).unwrap();
         for part in [
             "https://kafka.us-east-1.amazonaws.com/?Action=kafka-cluster%3AConnect&",
@@ -176,9 +182,10 @@ mod tests {
         ] {
             assert!(url.contains(part), "{url}");
         }
+        // A token is valid for 15 minutes, unless its credentials expire sooner, as they do in the second case.
         assert_eq!(expires, unix_time(SIGNED_AT_SECONDS + 900));
         let (_, expires) = sign_msk_token(
-            &identity(None, Some(unix_time(SIGNED_AT_SECONDS + 60))),
+            &identity(NO_SESSION_TOKEN, Some(unix_time(SIGNED_AT_SECONDS + 60))),
             unix_time(SIGNED_AT_SECONDS),
         )
         .unwrap();
@@ -190,7 +197,7 @@ mod tests {
     fn an_rds_token_is_for_one_host_port_and_user() {
         let host = "shop.x1.eu-west-1.rds.amazonaws.com";
         let token = sign_rds_token(
-            &identity(None, None),
+            &identity(NO_SESSION_TOKEN, NO_EXPIRY),
             host,
             5432,
             "a b@c",

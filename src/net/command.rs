@@ -96,7 +96,7 @@ mod tests {
             ("true", "`password_command` produced no output"),
             ("echo hush; kill -9 $$", "`password_command` was terminated by signal 9"),
             ("exec yes hush", "`password_command` printed more than 64 KiB"),
-            // The excess fits into the pipe's buffer, so this command succeeds.
+            // This prints 64 KiB and one byte. Unlike the endless command above, it exits successfully, but must still be rejected.
             ("yes hush | head -c 65537", "`password_command` printed more than 64 KiB"),
         ] {
             assert_eq!(shell(line).unwrap_err().to_string(), expected, "{line}");

@@ -70,7 +70,8 @@ impl Peer<'_> {
     /// Posts a form to the peer's URL. The request may be retried, so it must be idempotent.
     pub async fn post_form(&self, form: &[(&str, &str)]) -> HttpResult {
         let may_use_proxy = true;
-        self.request("", RequestBody::Form(form), may_use_proxy, is_temporary).await
+        let extra_path = "";
+        self.request(extra_path, RequestBody::Form(form), may_use_proxy, is_temporary).await
     }
 
     /// Sends a request, and retries it a limited number of times while `should_retry` accepts the status.
@@ -83,15 +84,17 @@ impl Peer<'_> {
     ) -> HttpResult {
         let url = join_url(self.url, path)?;
         let is_get = matches!(content, RequestBody::Nothing);
+        let has_client_certificate = self.tls.identity.is_some();
         let has_credentials =
-            self.credentials.is_some() || self.tls.identity.is_some() || !url.username().is_empty();
+            self.credentials.is_some() || has_client_certificate || !url.username().is_empty();
         let transport = Transport::new(&url, self.name, self.tls, may_use_proxy, |client| {
             client.redirect(redirect::policy(is_get, has_credentials))
         })?;
 
         let method = if is_get { Method::GET } else { Method::POST };
-        // After a 502, the server may already have handled the request. A caller that retries this status thus accepts
-        // duplicates, so the transport may also repeat the request when it bypasses a failing proxy.
+        // If a proxy fails, the transport can send the request again directly, so the server may receive it twice. Retrying a 502 has
+        // the same risk, because the server behind the gateway may already have handled the request. The transport may therefore repeat
+        // exactly the requests that the caller would retry after a 502.
         let is_repeatable = should_retry(StatusCode::BAD_GATEWAY);
         let attempt = || {
             transport.send(method.clone(), is_repeatable, |request| {
@@ -125,7 +128,8 @@ impl Peer<'_> {
 }
 
 impl RelayPeer {
-    /// Sends a GET request like [`Peer::get`], but does not retry a 503, with which the relay reports its own state.
+    /// Sends a GET request like [`Peer::get`], but does not retry a 503. From a relay, that status is a valid answer about its state,
+    /// for example that it is not ready.
     pub async fn get(&self, path: &str) -> HttpResult {
         let should_retry =
             |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
@@ -134,7 +138,8 @@ impl RelayPeer {
 
     /// Posts a command without any retry, because a command that failed may still have been applied.
     pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
-        self.request(path, RequestBody::Json(&json), |_| false).await
+        let never_retry = |_: StatusCode| false;
+        self.request(path, RequestBody::Json(&json), never_retry).await
     }
 
     async fn request(

@@ -26,13 +26,14 @@ use crate::primitives::span::SpanQueue;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle on the exporter's thread, which sends the remaining spans and ends when every [`SpanQueue`] is dropped.
-/// The channel closes when the thread ends.
+/// Nothing is ever sent on the wrapped channel. The thread owns the sender, so the channel closes when the thread ends.
 #[derive(Debug)]
 pub struct SpanExport(oneshot::Receiver<()>);
 
 impl SpanExport {
     /// Starts the exporter's thread, without connecting to the collector, and returns its queue and its handle.
-    /// Returns `None` unless a route has `trace_context` and the environment enables the export.
+    /// Returns `None` unless the environment enables the export and a route has `trace_context`, the setting that names the column with
+    /// the application's trace context.
     pub fn start(
         config: &Config,
         metrics: &SpanMetrics,
@@ -49,6 +50,7 @@ impl SpanExport {
                 }
                 names.iter().any(|it| it == "otlp")
             }
+            // If no exporter is named, setting an OTLP endpoint enables the export.
             None => otlp_env_var("ENDPOINT").is_some(),
         };
         let is_sdk_disabled =
@@ -86,9 +88,9 @@ mod exporter {
     use super::{Failure, SpanMetrics, SpanQueue, oneshot};
 
     pub(super) fn spawn(
-        _: &str,
-        _: &SpanMetrics,
-        _: oneshot::Sender<()>,
+        _relay_name: &str,
+        _metrics: &SpanMetrics,
+        _done: oneshot::Sender<()>,
     ) -> Result<SpanQueue, Failure> {
         Err(Failure::fixable("this build lacks the Cargo feature `otel`")
             .fix("use a release binary"))

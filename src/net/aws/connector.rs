@@ -27,8 +27,8 @@ const TEMPORARY_CODES: [&str; 2] = ["<Code>Throttling", "<Code>IDPCommunicationE
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connector {
     timeouts: HttpConnectorSettings,
-    /// Whether the last request of any clone failed transiently. It is recorded here because most of the SDK's
-    /// errors hide the HTTP status.
+    /// Whether the last request failed transiently. All clones share the flag, so the code that gave the SDK a clone can read it to classify
+    /// a failed lookup. The SDK's own error is not enough for that, because it usually hides the HTTP status.
     last_was_temporary: Arc<AtomicBool>,
 }
 
@@ -44,8 +44,8 @@ impl Connector {
         let method: Method = request.method().parse().map_err(|_| HttpError::Url)?;
         let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
         let files = TlsFiles { ca_file, ..TlsFiles::default() };
-        // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer
-        // with those of its own instance.
+        // The SDK uses plain HTTP for the credential endpoint of this EC2 instance or container. Such a request must not go through a
+        // proxy, which would see the credentials, or would return those of the machine that the proxy runs on.
         let may_use_proxy = url.scheme() == "https";
         let service_name = "AWS";
         let transport = Transport::new(&url, service_name, &files, may_use_proxy, |it| {
@@ -53,6 +53,7 @@ impl Connector {
         })?;
 
         let body = request.body().bytes().unwrap_or_default().to_vec();
+        // Requesting credentials twice is harmless, so the transport may send the request again directly if a proxy fails.
         let is_repeatable = true;
         let sending = transport.send(method, is_repeatable, move |mut builder| {
             for (name, value) in request.headers() {
@@ -104,7 +105,7 @@ impl HttpConnector for Connector {
                 }
             })?;
             HttpResponse::try_from(response.map(SdkBody::from))
-                .map_err(|error| ConnectorError::other(error.into(), None))
+                .map_err(|error| ConnectorError::other(error.into(), /* kind */ None))
         })
     }
 }

@@ -43,8 +43,8 @@ impl ContainerEndpoint {
     /// Reads the endpoint and its token from the environment. `host_region` is the region in the host name of the
     /// broker or database, if it has one.
     ///
-    /// Returns `None` if either is missing or invalid even after trimming, or if the login needs the SDK to assume a
-    /// role or to find its region.
+    /// Returns `None` if the URL or the trimmed token is missing or invalid. It also does so if `iam` names a role to assume, or if neither
+    /// the arguments nor the environment name a region, because only the SDK can handle those cases.
     pub(super) fn from_env(iam: &AwsIam, host_region: Option<&str>) -> Option<Self> {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let url = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
@@ -71,9 +71,15 @@ impl ContainerEndpoint {
         let failed = |error: HttpError| Failure::transient(format!("{ERROR_CONTEXT}: {error}"));
         let no_redirects = |client: reqwest::ClientBuilder| client.redirect(Policy::none());
         let may_use_proxy = false;
-        let transport =
-            Transport::new(&self.url, "AWS", &TlsFiles::default(), may_use_proxy, no_redirects)
-                .map_err(failed)?;
+        let server_name_in_errors = "AWS";
+        let transport = Transport::new(
+            &self.url,
+            server_name_in_errors,
+            &TlsFiles::default(),
+            may_use_proxy,
+            no_redirects,
+        )
+        .map_err(failed)?;
 
         let is_repeatable = true;
         let sending = transport
@@ -81,6 +87,7 @@ impl ContainerEndpoint {
         let response = sending.await.map_err(failed)?;
         let status = response.status();
         if !status.is_success() {
+            // A transient failure ends by itself, whereas a fixable one needs an operator.
             let failure = if is_temporary(status) { Failure::transient } else { Failure::fixable };
             return Err(failure(format!("{ERROR_CONTEXT}: HTTP status {status}")));
         }
@@ -90,12 +97,13 @@ impl ContainerEndpoint {
             Failure::transient(format!("{ERROR_CONTEXT}: the response is not valid"))
         })?;
         let expiry = keys.expiration.and_then(|it| OffsetDateTime::parse(&it, &Rfc3339).ok());
+        let provider_name = "container";
         let credentials = Credentials::new(
             keys.access_key_id,
             keys.secret_access_key,
             Some(keys.token),
             expiry.map(Into::into),
-            "container",
+            provider_name,
         );
         Ok(Identity { credentials, region: self.region })
     }

@@ -2,6 +2,8 @@
 //!
 //! The credentials come from the SDK's default credential chain. If `aws_iam` names a role, they are then used to
 //! assume that role.
+//!
+//! A failure is `transient` if it ends by itself, `fixable` if an operator must correct something, and `definite` if it is permanent.
 
 use std::env;
 use std::time::{Duration, SystemTime};
@@ -57,7 +59,8 @@ impl Identity {
             aws_config::profile::load(&file_system, &environment, &files, profile_override).await
         {
             check_profile(&profiles)?;
-            // This adds a session name to the profiles that lack one.
+            // This adds a constant `role_session_name` to the profiles that assume a role without one. The SDK would choose a new name for
+            // each lookup, and MSK refuses to re-authenticate a connection under another name.
             loader = loader.profile_files(session_name::profile_files(&profiles));
         }
         if let Some(region) = host_region.or(iam.region.as_deref()) {
@@ -109,8 +112,8 @@ fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
     let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
     match (variable("AWS_PROFILE"), variable("AWS_ACCESS_KEY_ID")) {
         (Some(name), None) if profiles.get_profile(&name).is_none() => {
-            // With a web identity, the chain does not reach the instance's role. Releases before 0.3.0 preferred the
-            // web identity to any profile, so this setup must keep working.
+            // The credential chain tries a web identity token, as EKS provides, before the instance's role, so there is no risk of
+            // falling back to that role. This is only a warning because releases before 0.3.0 accept such a setup.
             if variable("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
                 tracing::warn!(
                     profile = name,

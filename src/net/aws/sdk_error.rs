@@ -20,8 +20,11 @@ const PROCESS_OUTPUT_MARKERS: [&str; 2] = [". Stderr:", ", could not parse respo
 /// The failure code for a container authorization token that is not a valid HTTP header value.
 pub(super) const INVALID_TOKEN: &str = "InvalidAuthToken";
 
-/// Converts `error` to a failure whose message begins with `context`. If `is_temporary` is set, the failure is
-/// transient. Otherwise it shows `fix`, unless the cause has a more specific fix.
+/// Converts `error` to a failure whose message usually begins with `context`.
+///
+/// `is_temporary` says whether the SDK's last HTTP request failed transiently. If so, the failure is transient too, unless there are no
+/// credentials at all or the container's token is invalid. Any other failure is *fixable*, which means that it needs an operator, and
+/// shows `fix` unless its cause has a more specific fix.
 pub(super) fn credentials_failure(
     error: &CredentialsError,
     is_temporary: bool,
@@ -59,6 +62,7 @@ fn describe_cause(error: &CredentialsError) -> String {
         return http_error.to_string();
     }
 
+    // A nested `CredentialsError` only has a generic message, so it is left out.
     let causes: Vec<_> = causes(error).filter(|it| !it.is::<CredentialsError>()).collect();
     // The SDK reports an unreadable token file as a bare I/O error, which does not say what was being read.
     if let [cause] = causes.as_slice()

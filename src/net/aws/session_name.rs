@@ -1,8 +1,8 @@
 //! Supplies a constant STS role session name wherever the user's profiles and environment set none.
 //!
 //! The SDK would derive a name from the time of each lookup. The name is part of the principal, and MSK refuses to
-//! re-authenticate a connection as another principal. The SDK has no option for the default, so it is supplied as an
-//! additional profile file.
+//! re-authenticate a connection as another principal. The SDK has no option for a default name, so the credential lookup gives it an
+//! additional, in-memory profile file that sets `role_session_name`.
 
 #![expect(deprecated, reason = "the replacements are in a crate that is not a direct dependency")]
 
@@ -11,7 +11,8 @@ use aws_config::profile::{Profile, ProfileSet};
 
 const SESSION_NAME: &str = "pgoutbox";
 
-/// A profile with one of these keys has its own credentials, and takes precedence over the web identity variables.
+/// A profile with one of these keys has its own credentials. The SDK prefers them to a *web identity*, which is a role and an OIDC token
+/// that the environment supplies in `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE`.
 const CREDENTIAL_KEYS: [&str; 12] = [
     "aws_access_key_id",
     "aws_secret_access_key",
@@ -37,8 +38,10 @@ pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
         .profiles()
         .filter_map(|name| profiles.get_profile(name))
         .filter(lacks_session_name);
-    let sections =
-        unnamed.map(|profile| section(profile.name(), "")).chain(web_identity_section(profiles));
+    let no_other_settings = "";
+    let sections = unnamed
+        .map(|profile| section(profile.name(), no_other_settings))
+        .chain(web_identity_section(profiles));
     ProfileFiles::builder()
         .include_default_config_file(true)
         .include_default_credentials_file(true)
@@ -49,7 +52,8 @@ pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
 /// Returns a section that copies `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE` into the selected profile, so
 /// that the web identity gets the session name too.
 ///
-/// Returns `None` if the environment already names the session, or if the chain would not use these variables.
+/// Returns `None` if the environment already names the session, if either variable is unusable, or if the selected profile has its
+/// own credentials, which the SDK prefers to these variables.
 fn web_identity_section(profiles: &ProfileSet) -> Option<String> {
     let selected = profiles.selected_profile();
     let has_credentials =

@@ -38,7 +38,8 @@ pub(super) fn presign(
         .build()
         .map_err(|error| failed().cause(error))?;
 
-    let signed = SignableRequest::new("GET", url, iter::empty(), SignableBody::Bytes(&[]))
+    let no_headers = iter::empty();
+    let signed = SignableRequest::new("GET", url, no_headers, SignableBody::Bytes(&[]))
         .and_then(|request| sign(request, &parameters.into()))
         .map_err(|error| failed().cause(error))?;
 

@@ -19,8 +19,8 @@ pub struct RefusedRedirect {
 
 /// Returns the redirect policy for one request.
 ///
-/// A client certificate counts for `has_credentials`. Unlike a header, it cannot be stripped from a redirected
-/// request, so a redirect to another origin is refused altogether.
+/// `has_credentials` says whether the request has a password, a token or a TLS client certificate. If so, a redirect to another origin is
+/// refused. Removing the `Authorization` header would not be enough, because the client would still present its certificate.
 pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
     Policy::custom(move |attempt| {
         let status = attempt.status();

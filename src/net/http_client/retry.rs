@@ -75,6 +75,7 @@ mod tests {
         ] {
             let response = Response::builder().header(RETRY_AFTER, date).body(()).unwrap();
             let before = OffsetDateTime::now_utc();
+            // The delay is the date minus the time of the call. Subtracting it from the expected date must thus give the time of the call.
             let parsed_at = retry_at - retry_after(&response).expect(date);
             assert!((before..=OffsetDateTime::now_utc()).contains(&parsed_at), "{date}");
         }

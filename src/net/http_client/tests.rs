@@ -2,6 +2,9 @@
 //! its own environment.
 //!
 //! In these tests, `hush` stands for a secret, and the `So` in a status line is an arbitrary reason phrase.
+//!
+//! A `Peer` is the client for any server. It treats 429 and every 5xx status as temporary, and then makes up to three attempts.
+//! A `RelayPeer` is the client for a running relay's own endpoint.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +72,8 @@ impl Server {
 async fn send_request(url: &str, token: Option<&str>, method: Method) -> Result<u16, String> {
     let credentials = token.map(|token| Credentials::Token(Secret::new(token)));
     let tls = TlsFiles::default();
-    let peer = Peer { url, name: "it", credentials: credentials.as_ref(), tls: &tls };
+    let name_in_errors = "it";
+    let peer = Peer { url, name: name_in_errors, credentials: credentials.as_ref(), tls: &tls };
     let json = Bytes::from_static(b"{}");
     let content =
         if method == Method::POST { RequestBody::Json(&json) } else { RequestBody::Nothing };
@@ -133,6 +137,7 @@ async fn retry_after_is_waited_for_unless_it_is_long() {
 
 #[tokio::test]
 async fn a_post_to_a_relay_and_a_503_from_it_are_not_retried() {
+    // A relay reports its own state with a 503, and a failed POST may still have been applied. Only the GET that gets a 502 is retried.
     for (response, is_post, attempts) in
         [("503 So", false, 1), ("502 So", false, 3), ("503 So", true, 1), ("502 So", true, 1)]
     {
@@ -174,6 +179,7 @@ async fn another_origin_gets_neither_credentials_nor_the_first_url() {
 
 #[tokio::test]
 async fn redirects_that_drop_the_body_or_loop_or_leave_tls_are_errors() {
+    // A 302 would turn the POST into a GET without its body. A GET follows it, but gets the same redirect again and again.
     let server = Server::start(&["302 So\r\nLocation: /login"]).await;
     assert!(
         send_request(&server.url, NO_TOKEN, Method::POST)
@@ -199,6 +205,7 @@ async fn redirects_that_drop_the_body_or_loop_or_leave_tls_are_errors() {
 #[tokio::test]
 async fn errors_name_the_cause_and_no_secret() {
     let large = Server::with_body(&["200 OK"], transport::MAX_RESPONSE_BODY_BYTES + 1).await;
+    // `what` is not a valid status, so the client cannot parse this response.
     let garbled = Server::start(&["what"]).await;
     // A socket that is bound but not listening reserves a port that refuses connections.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();

@@ -2,7 +2,8 @@
 //! logins and the span exporter all build on this module.
 //!
 //! If a request appears to fail because of the environment's proxy, it is sent again over a direct connection.
-//! Releases before 0.3.0 ignored the proxy variables, so a working deployment may lack an internal host in `NO_PROXY`.
+//! This keeps a deployment working that sets a proxy but omits an internal host from `NO_PROXY`. Such an omission goes unnoticed until
+//! an upgrade, because releases before 0.3.0 ignore the proxy variables.
 
 use std::time::Duration;
 
@@ -48,7 +49,8 @@ impl<'a> Transport<'a> {
     ) -> Result<Self, HttpError> {
         let tls = match url.scheme() {
             "https" => tls::client_config(files),
-            // A proxy or a redirect may need TLS, but plain HTTP must work on a system without certificates.
+            // The URL is plain HTTP, but a proxy or a redirect may still need TLS. If the CA certificates cannot be loaded, the client
+            // trusts no CA instead of failing, so that plain HTTP works on a system that has none.
             _ if may_use_proxy => {
                 tls::client_config(files).or_else(|_| tls::config_without_roots())
             }
@@ -62,6 +64,7 @@ impl<'a> Transport<'a> {
                 .user_agent(USER_AGENT)
                 // After a redirect, `Referer` would reveal the original URL, which may contain a secret.
                 .referer(false)
+                // No idle connection is kept, so each request opens a new one.
                 .pool_max_idle_per_host(0);
             configure(client)
         };
@@ -80,8 +83,8 @@ impl<'a> Transport<'a> {
         Ok(Self { client, proxy, url: url.clone(), name })
     }
 
-    /// Sends a request, and bypasses the proxy if that seems to have failed it. Unless `is_repeatable` is set, the
-    /// server receives the request at most once.
+    /// Sends a request. If the proxy seems to have caused a failure, the request is sent again over a direct connection. Unless
+    /// `is_repeatable` is set, that happens only if the server cannot have acted on the first attempt.
     pub(in crate::net) async fn send(
         &self,
         method: Method,
@@ -161,10 +164,10 @@ pub fn proxy_for(url: &Url) -> Option<String> {
 }
 
 /// Returns whether the proxy may have caused this result, and the request can safely be sent again. Over plain HTTP,
-/// a proxy's status cannot be told from the server's.
+/// a response does not show whether it comes from the proxy or the server, so every status that is typical of a failing proxy counts.
 fn should_bypass_proxy(answer: &HttpResult, is_repeatable: bool) -> bool {
     match answer.as_ref().map(|response| response.status().as_u16()) {
-        // The request was denied or never sent, so the server has not acted on it.
+        // The request was denied (Forbidden, Proxy Authentication Required) or never sent, so the server has not acted on it.
         Ok(403 | 407) | Err(HttpError::Proxy { .. } | HttpError::Tls(_)) => true,
         // After a gateway error, a timeout or a lost connection, the server may have acted on it.
         Ok(502..=504) | Err(HttpError::ResponseTimeout | HttpError::ConnectionLost(_)) => {

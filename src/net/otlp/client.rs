@@ -33,7 +33,8 @@ pub(super) struct CollectorClient {
     pub(super) last_problem: Arc<Mutex<Option<ExportProblem>>>,
 }
 
-/// The cause of a network error, or the details of a partial success. OpenTelemetry's exporter reports neither.
+/// The cause of a network error, or the details of a *partial success*, in which the collector accepts a request but rejects some of its
+/// spans. The client records these itself, because OpenTelemetry's exporter does not pass them on.
 pub(super) struct ExportProblem {
     /// The number of spans that the collector rejected in a partial success. It is 0 for a network error.
     pub(super) rejected: usize,
@@ -49,7 +50,7 @@ impl CollectorClient {
 
         // The endpoint for traces is a complete URL, whereas the general endpoint is a base URL.
         let url = match env_var("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") {
-            Some(url) => join_url(&url, ""),
+            Some(url) => join_url(&url, /* path to append */ ""),
             None => join_url(
                 otlp_env_var("ENDPOINT").as_deref().unwrap_or("http://localhost:4318"),
                 "/v1/traces",
@@ -64,6 +65,7 @@ impl CollectorClient {
         let tls = TlsFiles {
             ca_file: path("CERTIFICATE"),
             identity: path("CLIENT_CERTIFICATE").zip(path("CLIENT_KEY")),
+            // No server certificate is exempt from the usual verification.
             pinned: None,
         };
         let timeout_ms = otlp_env_var("TIMEOUT")
@@ -87,6 +89,7 @@ impl opentelemetry_http::HttpClient for CollectorClient {
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {
         let (head, body) = request.into_parts();
+        // If a proxy fails, the transport may send the request again directly, even if the collector then gets the spans twice.
         let is_repeatable = true;
         let response = self
             .transport

@@ -23,7 +23,7 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         template,
         routing_key,
         event_id,
-        partition_and_offset: record,
+        partition_and_offset,
         error,
     } = span;
     let state: TraceState = trace_state.and_then(|it| it.parse().ok()).unwrap_or_default();
@@ -39,8 +39,10 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
 
     // Only RabbitMQ's default exchange has an empty name.
     let destination = if destination.is_empty() { "amq.default".into() } else { destination };
-    // A template is set if the destination contains an ID, which would give too many distinct span names.
+    // A span is normally named after its destination. If that contains an ID, there would be too many distinct names, so the relay
+    // supplies the route's `template` to use instead, such as `/orders/${aggregate_id}`.
     let name = template.as_deref().unwrap_or(&destination);
+    // The destination of an HTTP sink is a path, which may have a query string.
     let name_without_query = name.split_once('?').map_or(name, |(path, _)| path);
     let name = format!("send {name_without_query}");
 
@@ -58,7 +60,7 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         attributes.push(KeyValue::new("messaging.rabbitmq.destination.routing_key", routing_key));
     }
     if system == "kafka"
-        && let Some((partition, offset)) = record
+        && let Some((partition, offset)) = partition_and_offset
     {
         attributes.push(KeyValue::new("messaging.destination.partition.id", partition.to_string()));
         attributes.push(KeyValue::new("messaging.kafka.offset", offset.cast_signed()));
@@ -76,10 +78,11 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         span_context: context(span_id, /* is_remote */ false),
         parent_span_id: parent.span_id.into(),
         parent_span_is_remote: true,
-        // The conventions reserve `Producer` for the span whose context is in the message.
+        // The conventions reserve the kind `Producer` for the span whose trace context the message carries to consumers. The message does not
+        // carry this span's context, so the kind is `Client`.
         span_kind: SpanKind::Client,
         name: name.into(),
-        // `start` comes from the database's clock, which may be ahead of ours.
+        // `start` is the commit time, from the database's clock. That clock may be ahead of ours, but a span must not start after its end.
         start_time: system_time(start).min(system_time(end)),
         end_time: system_time(end),
         attributes,

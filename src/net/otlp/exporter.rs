@@ -1,7 +1,7 @@
 //! Runs the thread that batches spans and sends them to the OTLP collector.
 //!
-//! It replaces the batch span processor of OpenTelemetry's SDK, which does not report the spans that it drops, and
-//! honors the same `OTEL_BSP_*` variables.
+//! The thread replaces the batch span processor (BSP) of OpenTelemetry's SDK, because that processor does not report the spans that it
+//! drops. The thread honors the same `OTEL_BSP_*` variables, with the defaults from OpenTelemetry's specification.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -55,6 +55,7 @@ pub(super) fn spawn(
     let metrics = metrics.clone();
     let log_context = tracing::Span::current();
     let export = move || -> std::io::Result<()> {
+        // The thread owns `done`, so its receiver learns when the thread has ended.
         let _done = done;
         let _entered = log_context.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -62,7 +63,8 @@ pub(super) fn spawn(
         while let Some(batch) = next_batch(&spans) {
             let count = batch.len();
             let result = runtime.block_on(exporter.export(batch));
-            // The collector can reject some spans of a successful request, which only `client` has recorded.
+            // The exporter returns `Ok` even if the collector has rejected some of the spans, and hides the cause of a network error.
+            // `client` sees each HTTP response, and records both cases in `last_problem`.
             let (failed, error) = match (result, client.last_problem.lock().take()) {
                 (Ok(()), None) => (0, None),
                 (Ok(()), Some(ExportProblem { rejected, message })) => {
