@@ -67,7 +67,7 @@ impl AvroConfig {
         self.registry.is_some() && (has_subject_per_topic || uses_latest_version)
     }
 
-    /// Whether the bytes of a key, and thus its partition, can change when its topic stops using the shared schema and gets its own subject.
+    /// Whether the bytes of a key, and thus its partition, can change when its topic moves from the shared schema to its own subject.
     ///
     /// That happens if the key's prefix has Apicurio's global ID, which differs between subjects even if their schemas are equal.
     /// Confluent's IDs and Apicurio's content IDs are the same for equal schemas.

@@ -89,8 +89,8 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
 
     match &mut config.source {
         SourceConfig::Postgres(source) => {
-            // `max_delay` limits the total time for which an event may wait to be batched. If the relay chooses the WAL reader's part of that
-            // wait (`gather: auto`), it must stay within the total.
+            // `max_delay` limits the total time for which an event may wait to be batched. If the relay chooses the WAL reader's part of
+            // that wait (`gather: auto`), it must stay within the total.
             if source.batches_adaptively {
                 source.batch_delay = source.batch_delay.min(config.max_delay);
             }
@@ -101,8 +101,8 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            // A sweep for late rows sends some events again on purpose. If a receiver discards duplicates, those events need an extra header
-            // that distinguishes them from their first delivery.
+            // A sweep for late rows sends some events again on purpose. If a receiver discards duplicates, those events need an extra
+            // header that distinguishes them from their first delivery.
             source.adds_sweep_header = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
         }
     }

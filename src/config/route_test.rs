@@ -122,8 +122,8 @@ fn parse_values(map: &Field<'_>) -> Result<Vec<SampleValue>, ConfigError> {
 fn infer_kind(field: &Field<'_>) -> SampleKind {
     match &field.yaml {
         Yaml::List(_) | Yaml::Map(_) => SampleKind::Json,
-        // Only an unquoted scalar can be a boolean or a number. A quoted scalar's text starts one column after the value's location, because
-        // of the opening quote, so equal locations mean that there are no quotes.
+        // Only an unquoted scalar can be a boolean or a number. A quoted scalar's text starts one column after the value's location,
+        // because of the opening quote, so equal locations mean that there are no quotes.
         Yaml::Scalar { text, text_start } if *text_start == Some(field.location) => {
             match text.as_str() {
                 "true" | "false" => SampleKind::Boolean,
