@@ -44,8 +44,8 @@ pub async fn rds_tokens(
 async fn find_identity(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
     match Identity::find(iam, region).await {
         Err(failure) if failure.error_code() == Some(sdk_error::INVALID_TOKEN) => {
-            // In ECS and EKS, credentials come from a local endpoint that may require an authorization token. AWS's SDK rejects such a token
-            // if it ends with a newline, so query the endpoint directly, with the token trimmed.
+            // In ECS and EKS, credentials come from a local endpoint that may require an authorization token. AWS's SDK rejects such a
+            // token if it ends with a newline, so query the endpoint directly, with the token trimmed.
             let container = ContainerEndpoint::from_env(iam, region).ok_or(failure)?;
             Box::pin(container.fetch_identity()).await
         }

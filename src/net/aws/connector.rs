@@ -27,8 +27,8 @@ const TEMPORARY_CODES: [&str; 2] = ["<Code>Throttling", "<Code>IDPCommunicationE
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connector {
     timeouts: HttpConnectorSettings,
-    /// Whether the last request failed transiently. All clones share the flag, so the code that gave the SDK a clone can read it to classify
-    /// a failed lookup. The SDK's own error is not enough for that, because it usually hides the HTTP status.
+    /// Whether the last request failed transiently. All clones share the flag, so the code that gave the SDK a clone can read it to
+    /// classify a failed lookup. The SDK's own error is not enough for that, because it usually hides the HTTP status.
     last_was_temporary: Arc<AtomicBool>,
 }
 

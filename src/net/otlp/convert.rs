@@ -78,8 +78,8 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         span_context: context(span_id, /* is_remote */ false),
         parent_span_id: parent.span_id.into(),
         parent_span_is_remote: true,
-        // The conventions reserve the kind `Producer` for the span whose trace context the message carries to consumers. The message does not
-        // carry this span's context, so the kind is `Client`.
+        // The conventions reserve the kind `Producer` for the span whose trace context the message carries to consumers. The message does
+        // not carry this span's context, so the kind is `Client`.
         span_kind: SpanKind::Client,
         name: name.into(),
         // `start` is the commit time, from the database's clock. That clock may be ahead of ours, but a span must not start after its end.
