@@ -66,17 +66,19 @@ impl TableReader {
 
         let relatives = relatives(session, source, table).await?;
         let family = Catalog::of(relatives.into_iter().chain([Arc::clone(table)]));
-        // This returns `None` for a relay that reads neither the table nor a parent or partition of it.
+        // `family` has the table, its ancestors and its partitions. This closure returns `None` for a relay that reads none of them.
         let reader = |relay: &StoredState| {
             let is_own = relay.row.slot == slot;
-            // `recorded` is the state exactly as it is stored. Its registry has the relay's table names and patterns, and an entry
-            // per known table. `state` also takes into account the own relay's configuration, and whether it is from another database.
+            // `recorded` is the state as it is stored, and shows which tables the relay reads: its *registry* has the configured table
+            // names and patterns, and an entry for each known table. `state` shows which rows are processed. It differs mainly in that
+            // a state that was copied from another database loses its progress.
             let no_config = None;
             let recorded = relay.state_assuming_trusted(&family, no_config);
             let state = relay.effective_state(&family, is_own.then_some(source));
             let reads = |member: &&Arc<Table>| {
                 let has_entry = recorded.entry(member.oid).is_some();
                 if member.oid == table.oid {
+                    // A copied state in an old format does not show which tables its relay reads, so it may read this one.
                     let has_unknown_tables = !relay.is_trusted && relay.current_state().is_none();
                     is_own
                         || has_entry
@@ -98,7 +100,7 @@ impl TableReader {
             for source_table in family.tables.values().filter(reads) {
                 expected.add_shard(&state, source_table);
             }
-            let processed = match undecided_rows(&state, table, is_own) {
+            let processed = match possibly_passed_over_rows(&state, table, is_own) {
                 Some(rows) => format!("{processed} AND ({rows}) IS NOT TRUE"),
                 None => processed,
             };
@@ -122,6 +124,7 @@ impl TableReader {
                     "false".to_owned()
                 },
                 reset: state.reset_rows_sql(table),
+                // This is the later of the relay's overall progress and the table's own.
                 snapshot: literal(
                     &state.checkpoint.progress.max(&state.progress(table.oid)).snapshot.to_string(),
                 ),
@@ -220,19 +223,22 @@ impl TableReader {
 /// [`TableReader::other_status`] finds. `table` has the status column of the own relay's configuration.
 ///
 /// The state's *leftovers* record which rows had another status when the relay passed over them.
-fn undecided_rows(state: &State, table: &Table, is_own: bool) -> Option<String> {
+fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Option<String> {
     if is_own {
         // Until the leftovers are recorded, any `unsent` row may be one that was reset.
         let Ok(Some(status_column)) = StatusColumn::of(table) else { return None };
         return state.lacks_leftovers(table).then(|| status_column.is_unmarked_sql());
     }
 
-    // Another relay's leftovers matter if it does not poll by status, and the own relay knows of no other statuses.
+    // The own relay may have no `unsent` and `sent` values configured, so that `TableReader::other_status` finds nothing. The rows that
+    // another relay has passed over must still be kept, so its leftovers are used. A relay that polls by the status column does not
+    // need that, because it finds a reset row by its status.
     let entry = state.entry(table.oid)?;
     let polls_by_status = entry.mark.is_some();
     if polls_by_status || OtherStatus::of(table).is_some() {
         return None;
     }
+    // A leftover row is undecided if it still has another status, or was reset.
     let conditions = entry.leftovers.iter().filter_map(|leftovers| leftovers.undecided_rows(table));
     conditions.reduce(|all, next| format!("{all} OR {next}"))
 }

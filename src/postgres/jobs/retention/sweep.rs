@@ -116,12 +116,13 @@ enum SweepOutcome {
     Found(ExpiredRowCounts),
     /// The range had too many rows for one DELETE, and is shorter now.
     Shrunk,
-    /// Nothing was deleted, because another process is cleaning the table or the delete guard no longer holds.
+    /// Nothing was deleted, because another process is cleaning the table or the readers' states are outdated.
     Busy,
 }
 
 impl Sweep {
-    /// Prepares a sweep of `files`. `part` is the condition for their rows within the whole table.
+    /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. `part` is the condition that selects
+    /// their rows from the whole table.
     pub(super) fn new(
         table: &CleanedTable,
         readers: &[TableReader],
@@ -133,7 +134,7 @@ impl Sweep {
         let name = table.table.name.sql();
         let processed_by_reader =
             || readers.iter().map(|reader| Condition::from_sql(&reader.processed));
-        // A parked event that was too large to copy refers to its row by ID.
+        // A parked event that was too large to copy into `pgoutbox.parked` refers to its outbox row by ID, so that row must stay.
         let is_parked = Condition::from_sql(format!(
             "concat({}) IN ({})",
             escape_identifier(&outbox.id_column),
@@ -190,7 +191,7 @@ impl Sweep {
                 if failure.is(SqlState::QUERY_CANCELED)
                     && self.scan.shrink(TIMEOUT_SHRINK_FACTOR) =>
             {
-                // The next step tries again with the shorter range.
+                // `shrink` has shortened the range, so the next step tries again. It returns `false` at the minimum length.
                 return Ok(Some(nothing));
             }
             // These blocks are left to the next pass.
@@ -227,8 +228,8 @@ impl Sweep {
             return Ok(SweepOutcome::Shrunk);
         }
 
-        // The settings give the application's triggers their usual `search_path`. The first result row says whether the lock
-        // and the guard allow the DELETE, and the second has the number of deleted rows.
+        // `RESTORE_SEARCH_PATH_SQL` gives the application's triggers their usual `search_path`. The first result row says whether
+        // the lock and the guard allow the DELETE, and the second has the number of deleted rows.
         let Self { lock, table, scan, .. } = &*self;
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}{ASYNCHRONOUS_COMMIT} SELECT {lock} AND {guard};
@@ -251,7 +252,8 @@ impl Sweep {
             answer => answer?,
         };
         let text = |row: usize| answer.get(row).and_then(|row| row.get(0)).unwrap_or_default();
-        if text(0) != "t" {
+        let was_allowed = text(0) == "t";
+        if !was_allowed {
             return Ok(SweepOutcome::Busy);
         }
         Ok(SweepOutcome::Found(ExpiredRowCounts {
@@ -260,7 +262,7 @@ impl Sweep {
         }))
     }
 
-    /// Deletes each deletable row in its own subtransaction, so that a rejected row does not keep the others. Returns how
+    /// Deletes each deletable row in its own subtransaction, so that one rejected deletion does not undo the others. Returns how
     /// many rows were deleted, and how many remain.
     async fn delete_row_by_row(
         &mut self,
@@ -305,12 +307,14 @@ impl Sweep {
 
     /// Counts the expired rows in the current range of blocks.
     async fn count_expired(&mut self, session: &SqlSession) -> Result<ExpiredRowCounts, Failure> {
+        // Each condition yields one count of `ExpiredRowCounts`.
         let kinds = [
             &self.is_deletable(),
             &self.is_processed.negated(),
             &self.has_other_status,
             &self.kept.unaccounted.and(&self.is_processed),
             &self.kept.uncompared,
+            // A row is blamed on an open transaction only if it is processed, and not already known to lack a receipt.
             &self
                 .kept
                 .behind_transaction

@@ -1,4 +1,7 @@
 //! Identifies the open transaction that keeps retention from deleting newer rows, so that the report can name it.
+//!
+//! A row is deleted only after it has been compared with the receipts, and that comparison covers only the rows that are older than
+//! every open transaction.
 
 use std::fmt;
 

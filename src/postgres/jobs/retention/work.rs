@@ -40,7 +40,7 @@ pub struct Cleaning {
     source: PostgresConfig,
     /// The relays that read the table. All of them must have processed a row before it is deleted.
     readers: Vec<TableReader>,
-    /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
+    /// An SQL condition that holds while `readers` is up to date. A failover, a recovery or a new relay makes it false.
     is_current: String,
     /// Identifies the server process on which the pass began.
     server_run: ServerRun,
@@ -153,8 +153,8 @@ impl Cleaning {
         })
     }
 
-    /// Fails if the server has restarted or failed over since this cleaning began. It may then lack receipts of rows that were
-    /// already read, and those rows would be listed as unaccounted.
+    /// Fails if the server has restarted or failed over since this pass began. The server may then have lost the receipts of rows
+    /// that the pass has already read, and those rows would wrongly be listed as unaccounted.
     pub async fn verify_server(&self, session: &SqlSession) -> Result<(), Failure> {
         self.server_run.verify(session).await
     }
@@ -256,8 +256,9 @@ impl Cleaning {
             return Ok(());
         }
 
-        // The SQL function checks again for rows that have arrived since the readers' snapshots, and for the IDs that parked
-        // events need. The typed NULL selects its overload for this table.
+        // Rows may have arrived since the sweep, so the SQL function locks the partition and checks it again. It gets each reader's
+        // snapshot, which sees the rows that the reader has processed, and the IDs of the rows that parked events need. The typed
+        // NULL selects the overload for this table. The `WHERE` clause prevents the call if `readers` is outdated or a resend runs.
         let snapshots: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
         let table = &self.table.table.name;
         let sql = format!(
@@ -284,15 +285,19 @@ impl Cleaning {
             Some("dropped") => self.report.partitions.push(partition),
             // A row that must be kept has arrived since the sweep.
             Some("needed") => {}
+            // The partition is in use, or the `WHERE` clause has prevented the call. A later pass tries again.
             _ => self.report.in_use.push(partition),
         }
         Ok(())
     }
 
-    /// Reports a transaction that was open throughout the pass. One that has ended holds nothing back from the next pass.
+    /// Adds the oldest open transaction to the report, if it has kept rows from being deleted. It is left out if it has ended since
+    /// the pass began, because it will not hinder the next pass.
     async fn report_open_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        // These processed rows could not be compared with their receipts, because they are newer than the open transaction.
         let rows = self.found.behind_transaction;
-        // Without an `xid` column, rows that are newer than an open transaction cannot be recorded as processed.
+        // The transaction can also be why rows count as unprocessed. Unless the table has an `xid` column, which stores each row's
+        // transaction ID, the relay cannot record rows as processed while an older transaction is open.
         let delays_progress = self.found.unprocessed > 0
             && self.source.mode == SourceMode::Wal
             && self.table.table.xid_column.is_none();
@@ -335,6 +340,7 @@ impl Cleaning {
             rejection,
             ..
         } = &self.found;
+        // Overdue rows are those that remain because something is wrong, as opposed to those that a parked event or a resend needs.
         self.report.overdue = unprocessed + unaccounted + rejected;
 
         // `needed` has one count for each reader, then one for parked events, and finally one for a resend.

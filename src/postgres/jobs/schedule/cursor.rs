@@ -15,7 +15,8 @@ const INDEX_START: &str = "'-infinity', -9223372036854775808";
 /// The pause between full scans is this multiple of their duration, so they take at most a twentieth of the time.
 const FULL_SCAN_PAUSE_FACTOR: u32 = 20;
 const MAX_FULL_SCAN_PAUSE: Duration = Duration::from_secs(60);
-/// While a scan needs further rounds, the next full scan stays at least this far away, so that it does not restart it.
+/// While a scan needs further rounds, the next full scan is postponed to at least this long after each round. A full scan would
+/// return to the start of the index, so the unfinished scan would never get past the blocked rows.
 const MIN_PAUSE_WHILE_UNFINISHED: Duration = Duration::from_secs(1);
 
 /// The size limit of [`ScanStart::blocked_keys`], which each round sends to the server.
@@ -26,8 +27,8 @@ pub(super) struct ScanStart {
     /// The `deliver_at, schedule_id` to start from, as SQL that the server has formatted. Any row that remains before it is
     /// blocked, or was committed after the last scan.
     pub(super) position: String,
-    /// The keys of the earlier blocked rows, as JSON for `select.sql`. Only a full scan can find those rows, and so release a key.
-    /// `None` if there are too many.
+    /// The keys that have blocked rows before `position`, as a JSON object for the next round's query, or `None` if there are too many.
+    /// Their later rows must wait too. A key stays here until the next full scan, because no other scan revisits its blocked rows.
     pub(super) blocked_keys: Option<String>,
 }
 
@@ -78,6 +79,7 @@ impl ScanCursor {
         }
         let was_full_scan = began >= self.next_full_scan;
         if was_full_scan || hit_scan_limit {
+            // The remaining pause is zero after a full scan. Each further round of an unfinished scan extends the pause by its own cost.
             let remaining_pause = self.next_full_scan.duration_since(began);
             let pause = remaining_pause + scan_time.saturating_mul(FULL_SCAN_PAUSE_FACTOR);
             let min_pause =
@@ -92,6 +94,7 @@ mod tests {
     use super::*;
     use crate::postgres::jobs::schedule::pace::MOVE_INTERVAL;
 
+    /// A round begins every `MOVE_INTERVAL`, which is 250 ms.
     const ROUNDS_PER_MINUTE: u32 = 240;
 
     /// Simulates one minute of rounds whose scans each take `cost_millis`, and counts the full scans.
@@ -121,6 +124,7 @@ mod tests {
     #[test]
     fn an_unfinished_scan_is_not_restarted() {
         let hit_scan_limit = true;
+        // Whether a scan takes 1 ms or 1 s, only the first round starts a full scan.
         assert_eq!([1, 1000].map(|millis| full_scans(millis, hit_scan_limit)), [1, 1]);
     }
 }

@@ -27,9 +27,10 @@ use crate::primitives::metrics::Metrics;
 use crate::relay::report::state::RelayStatus;
 
 const MAX_BATCH_ROWS: u64 = 2500;
-/// A scan visits at most this many overdue rows for each row of the largest batch.
+/// A round's scan must pass over blocked rows to fill its batch. It visits at most this many times `max_batch_rows` due rows.
 const SCANNED_ROWS_PER_BATCH_ROW: u64 = 8;
-/// A batch that takes longer on the server is too large, because an application that cancels one of its rows must wait.
+/// If a move takes longer than this on the server, the batch size is reduced. The move locks its rows, so an application that
+/// cancels one of these events by deleting its row must wait that long.
 const TARGET_MOVE_TIME: Duration = Duration::from_millis(250);
 /// After a failure other than a lock timeout, the batch size is divided by this.
 const FAILURE_SHRINK_FACTOR: u64 = 8;
@@ -138,6 +139,7 @@ impl TableMover {
         let mut includes_retries = true;
         while let Some(batch) = self.run_round(session, allowance - moved, includes_retries).await {
             moved += batch.rows;
+            // Further deferred rows are retried only as long as retries succeed.
             includes_retries = batch.has_successful_retry;
             let has_more =
                 batch.has_successful_retry || batch.has_new_failure || batch.hit_scan_limit;
@@ -160,8 +162,9 @@ impl TableMover {
         if began < self.paused_until {
             return None;
         }
-        // In a batch of one, a temporary error defers the row instead of failing the batch. Only a reduced `max_batch_rows`
-        // may lead to that, and not a small allowance.
+        // The move's SQL treats a batch of one row specially: it blames a temporary error on that row and defers it, instead of failing
+        // the batch. That should happen only once failures or slow moves have reduced `max_batch_rows` to 1. A small allowance is
+        // therefore rounded up to 2.
         let batch_rows = allowance.max(2).min(self.max_batch_rows);
         let round = MoveRound {
             table: &self.table,
@@ -186,6 +189,8 @@ impl TableMover {
                 Some(moved)
             }
             Err(failure) => {
+                // After the first lock timeout, the next round skips the locked rows, without a pause or a warning. A repeated lock
+                // timeout leaves the batch size alone, and any other failure reduces it.
                 match failure.error_code() {
                     Some(LOCK_NOT_AVAILABLE) if !self.skips_locked => {
                         self.skips_locked = true;
@@ -216,6 +221,7 @@ impl TableMover {
         } else {
             (self.max_batch_rows * 2).min(MAX_BATCH_ROWS)
         };
+        // Rows were moved and none had to be deferred because of a lock, so the contention is over.
         if rows > 0 && !has_deferred {
             self.skips_locked = false;
         }

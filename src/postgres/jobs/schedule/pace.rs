@@ -18,7 +18,8 @@ const MIN_BATCH_ROWS: u64 = 5;
 pub(super) struct RelayLoad {
     /// The total of events that the relay has read so far.
     received: u64,
-    /// The events that are in memory or parked. Parked ones count, because parking says nothing about the sink's capacity.
+    /// The events that are in memory or parked. If parked events were left out, parking would look like delivery, and the sink's
+    /// rate would be overestimated.
     undelivered: u64,
     /// The undelivered events that a new event would queue behind.
     backlog: u64,
@@ -26,7 +27,8 @@ pub(super) struct RelayLoad {
 
 impl RelayLoad {
     pub(super) fn new(received: u64, relay: &RelayStatus) -> Self {
-        // Unless the WAL budget is exceeded, events are parked because they have failed, and delay only their own keys.
+        // The relay is under pressure if its lag exceeds the WAL budget. It then parks all waiting events, so new events queue behind
+        // the parked ones. Otherwise, parked events have failed and delay only their own keys, so just those in memory count.
         let has_pressure = relay.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         let backlog = if has_pressure { relay.undelivered() } else { relay.window_events };
         Self { received, undelivered: relay.undelivered(), backlog }
@@ -45,12 +47,14 @@ impl MovePace {
     /// Returns how many rows may be moved now. `elapsed` is the time since the last call.
     pub(super) fn allowance(&mut self, load: RelayLoad, elapsed: Duration) -> u64 {
         let read = load.received.saturating_sub(self.load.received);
+        // Whatever was undelivered at the last call or was read since, and is not undelivered now, has been delivered.
         let delivered = (read + self.load.undelivered).saturating_sub(load.undelivered);
         let delivered_per_interval =
             (delivered as f64 * MOVE_INTERVAL.div_duration_f64(elapsed.max(MOVE_INTERVAL))) as u64;
 
         self.load = load;
-        // The estimate decays by an eighth, because this relay never reads rows that another shard or a row filter takes.
+        // This relay never reads the moved rows that belong to another shard, or that a row filter excludes. The estimate decays by an
+        // eighth in each call, so that those rows do not accumulate in it.
         self.unread = self.unread.saturating_sub(read) * 7 / 8;
 
         let target_backlog = (delivered_per_interval * 2).max(INITIAL_BACKLOG_EVENTS);
@@ -103,7 +107,8 @@ mod tests {
 
     #[test]
     fn parked_events_are_a_backlog_only_under_wal_pressure() {
-        // Without pressure, the whole of `INITIAL_BACKLOG_EVENTS` is available.
+        // Without pressure (`Idle`), all 100 of `INITIAL_BACKLOG_EVENTS` may be moved. Under pressure (`Parking`), the 5000 parked
+        // events exceed that backlog, which leaves only the minimum.
         for (state, expected) in [(BudgetState::Idle, 100), (BudgetState::Parking, MIN_BATCH_ROWS)]
         {
             let wal_budget = Some(BudgetStatus { state, ..BudgetStatus::default() });
