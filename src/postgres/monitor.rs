@@ -189,6 +189,7 @@ impl Monitor {
 
     /// Takes samples forever, with backoff after each failure.
     async fn sample_forever(&mut self, target: &MonitorTarget) {
+        // A *preview* is a trial that polls with read-only queries, and keeps its position only in memory.
         if target.config.source.is_preview() {
             return self.report_no_backlog(target).await;
         }
@@ -201,7 +202,8 @@ impl Monitor {
             let Err(failure) =
                 self.sample_until_failure(target, &mut connection, &mut failures).await;
             if failure.error_code().is_some() {
-                // The server still answers on this connection, and may refuse another one.
+                // An error code shows that the server still answers on this connection. It might refuse a new one, so this connection
+                // is kept until its replacement is open.
                 connection.renew_soon();
             } else {
                 connection.close();
@@ -344,22 +346,24 @@ impl Monitor {
         sampler: &SlotSampler,
     ) -> Result<SlotReport, Failure> {
         let relay = target.relay.borrow().clone();
-        // The tables are sampled before the slot. A backfill creates the slot when it ends, so the other order could see
-        // neither of them.
+        // A relay that starts with a backfill creates its slot only when that backfill ends. If the slot were sampled before the tables,
+        // the backfill could end in between, and the report would show neither a slot nor a backfill.
         let tables = self.tables.sample(session, &target.config, &target.settings.user).await;
         let mut sample =
             sampler.sample(session, relay.slot.as_deref(), target.config.monitor.all_slots).await?;
 
         sample.report.backfill = self.tables.backfill;
+        // The WAL budget is the lag beyond which the relay parks waiting events. It can depend on the server's limit for slots.
         sample.wal_budget =
             self.tables.budget.and_then(|it| it.bytes(sample.report.max_slot_wal_keep_size));
         sample.is_other_slot_a_shard = sample
             .oldest_other_slot
             .as_ref()
             .is_some_and(|(name, _)| target.config.source.sharding.has_slot(name));
-        let name = format!("pgoutbox:{}", target.config.name);
+        // The server treats the relay as a synchronous standby if `synchronous_standby_names` matches this name.
+        let application_name = format!("pgoutbox:{}", target.config.name);
         sample.report.is_synchronous =
-            matching_standby_name(&sample.standby_names, &name).is_some();
+            matching_standby_name(&sample.standby_names, &application_name).is_some();
         sample.report.recovers_lost_slot = target.config.source.recovers_lost_slot;
         sample.report.streams_large_transactions = target.config.source.streams_large_transactions;
         let may_list_spill_files = sample.lists_spill;
@@ -367,7 +371,8 @@ impl Monitor {
             sample.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
 
-        // The watcher records the sample. It returns a position if it needs the WAL files, for their size or that position's age.
+        // The watcher may need a listing of `pg_wal`, to measure its size or to learn how old the unconfirmed WAL is. `record_sample`
+        // then returns the position whose segment's age the listing should report.
         let now = self.began.elapsed();
         let mut disk = DiskSample::default();
         if let Some(position) = self.watcher.record_sample(now, &sample) {
@@ -418,8 +423,8 @@ impl Monitor {
         let Some(slot) = permanent_slot else {
             return standbys::other_primaries(session, &target.settings).await.unwrap_or_default();
         };
-        // A standby's stale copy of the slot may be dropped only if the primary's slot is usable. Only the instance that
-        // streams from it knows that.
+        // The check can also drop a standby server's stale copy of the slot. That is safe only if the primary's slot is usable, which
+        // this instance knows only while it streams from that slot.
         let drops_stale_copies = slot.active && target.relay.borrow().state == State::Streaming;
         standbys::check_slot_copies(session, &target.settings, &slot.name, drops_stale_copies)
             .await
@@ -523,6 +528,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_danger_is_logged_when_it_begins_and_when_it_grows() {
+        // `reserved` is healthy, `extended` is a danger, and `unreserved` is a worse one.
         assert_eq!(logged(["reserved"]).await, 0);
         assert_eq!(logged(["reserved", "extended", "extended"]).await, 1);
         assert_eq!(logged(["reserved", "extended", "unreserved", "reserved"]).await, 2);
@@ -530,6 +536,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flapping_danger_is_logged_once_per_log_interval() {
+        // 240 samples, five seconds apart, span two log intervals of ten minutes.
         let twenty_minutes = ["extended", "reserved"].into_iter().cycle().take(240);
         assert_eq!(logged(twenty_minutes).await, 2);
     }

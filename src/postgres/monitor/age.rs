@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::primitives::lsn::Lsn;
 
-/// The most samples that are kept: enough for an age of months to within a few percent.
+/// The most samples that are kept. Older samples are thinned out, so that even an age of months is accurate to a few percent.
 const MAX_SAMPLES: usize = 512;
 
 /// The history of the WAL's end position, back to the oldest unconfirmed WAL. It reads no clock: all times are offsets
@@ -45,7 +45,7 @@ impl WalAges {
 
     /// Returns the age of the oldest WAL after `confirmed`, or zero if there is none. Drops the samples up to `confirmed`.
     pub(super) fn age_of(&mut self, now: Duration, confirmed: Lsn) -> Age {
-        // The last sample stays, so that a position that goes back is noticed.
+        // The last sample always stays, because `add_sample` needs it to notice that the WAL has moved backward.
         while self.samples.len() > 1
             && let Some((_, position)) = self.samples.front()
             && *position <= confirmed
@@ -106,6 +106,7 @@ mod tests {
     #[test]
     fn age_counts_from_the_first_sample_beyond_the_position() {
         let mut ages = ages(&[(0, 100), (10, 200), (20, 300), (30, 400)]);
+        // The WAL was first seen beyond LSN 100 at 10 s, and beyond LSN 250 at 20 s.
         assert_eq!(ages.age_of(secs(35), Lsn::new(100)), Age::Known(secs(25)));
         assert_eq!(ages.age_of(secs(36), Lsn::new(250)), Age::Known(secs(16)));
         assert_eq!(ages.age_of(secs(60), Lsn::new(250)), Age::Known(secs(40)));
@@ -126,7 +127,8 @@ mod tests {
         let mut ages = ages(&[(10, 200), (20, 300)]);
         assert_eq!(ages.age_of(secs(40), Lsn::new(150)), Age::AtLeast(secs(30)));
         assert_eq!(ages.age_of(secs(40), Lsn::new(200)), Age::Known(secs(20)));
-        // Before PostgreSQL 17, a restart of the server can move the confirmed position backward.
+        // Before PostgreSQL 17, a restart of the server can move the confirmed position backward. The previous call has
+        // dropped the sample at 10 s, so the minimum now counts from the one at 20 s.
         assert_eq!(ages.age_of(secs(40), Lsn::new(150)), Age::AtLeast(secs(20)));
     }
 

@@ -59,6 +59,7 @@ impl BackfillMeter {
         self.tables.extend(running);
 
         let rows_done = self.tables.values().map(|(done, _)| done).sum();
+        // A table can send more rows than were counted. The sum is `None` while any table is not counted.
         let rows_total =
             self.tables.values().map(|(done, total)| total.map(|it| it.max(*done))).sum();
         let rows_per_second = self.rate(rows_done, now);
@@ -71,7 +72,7 @@ impl BackfillMeter {
 
     /// Records that `done` rows have been sent, and returns the rows per second, or `None` if no progress was seen yet.
     fn rate(&mut self, done: u64, now: Instant) -> Option<f64> {
-        // A table that is counted again starts from zero.
+        // The number falls if a table's backfill starts again from zero. The earlier samples are then useless.
         if self.samples.back().is_some_and(|(_, before)| *before > done) {
             self.samples.clear();
         }
@@ -131,12 +132,12 @@ mod tests {
         let awaits_slot = true;
         assert_eq!(progress_at(0, &[], awaits_slot), None);
 
-        // Table 1 has 100 rows to send, and table 2 is not counted yet.
+        // Each entry is `(OID, (rows sent, total rows))`. Table 1 has 100 rows to send, and table 2 is not counted yet.
         assert_eq!(
             progress_at(0, &[(1, (0, Some(100))), (2, (0, None))], awaits_slot).unwrap(),
             "0 rows done, total not known yet"
         );
-        // Table 1 has finished, and table 2 has sent 50 of 300 rows.
+        // Table 1 has finished, and table 2 has sent 50 of 300 rows. That makes 150 rows in 15 s, with 250 to go.
         assert_eq!(
             progress_at(15, &[(2, (50, Some(300)))], awaits_slot).unwrap(),
             "150 of 400 rows done, 10 rows/s, about 25s left"

@@ -28,8 +28,8 @@ pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 const SELECT_LIMITS: Limits =
     Limits::INHERITED.with_statement(SCAN_TIMEOUT).with_lock(Duration::from_millis(100));
 
-/// How many deferred rows one move retries, as SQL. Each takes one of the move's 50 subtransactions, which leaves half
-/// of them for the other rows.
+/// How many deferred rows one move retries, as SQL. `move.sql` uses at most 50 subtransactions, because more than 64 would slow down
+/// every snapshot on the server. Each retried row takes one of them, so this limit leaves half for the other rows.
 const MAX_RETRIED_ROWS: &str = "25";
 
 /// Finds and locks a batch of due rows.
@@ -49,15 +49,17 @@ const FRAGMENTS: [(&str, &str); 10] = [
     ("$due_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= now()"),
     ("$retried_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE $is_retried$ AND schedule_retry_at <= now()"),
     ("$is_retried$", "error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now()"),
-    // The variable `blocked` is a JSON object that maps each blocked key to the position after which its rows must wait.
+    // The PL/pgSQL variable `blocked` is a JSON object that maps each blocked key to the position after which its rows must wait.
     ("$is_blocked$", "coalesce((deliver_at, schedule_id) >
         ((blocked -> candidate.$key$::text ->> 0)::timestamptz, (blocked -> candidate.$key$::text ->> 1)::bigint), false)"),
-    // This merges such objects. Of duplicate keys an object keeps the last, which in this order is the earliest position.
+    // This begins a query that merges the entries of several such objects, and keeps each key's earliest position. It sorts the
+// positions in descending order, because `jsonb_object_agg` keeps the last value of a duplicate key.
     ("$earliest$", "SELECT coalesce(jsonb_object_agg(key, value ORDER BY (value ->> 0)::timestamptz DESC, (value ->> 1)::bigint DESC), '{}') FROM"),
     // The variable `horizon` is the last position that the scan may visit.
     ("$is_in_range$", "deliver_at <= horizon.deliver_at AND (deliver_at, schedule_id) <= (horizon.deliver_at, horizon.schedule_id)"),
-    // This is the position of the first row in the array `due`, but no later than the start of the lookback period.
+    // This is where the next scan starts: at the first row in the `ctid` array `due`, or at `$recent$` if that is earlier.
     ("$first_due$", "coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$ WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$)"),
+    // This is the position at the time `$lookback$`.
     ("$recent$", "pg_catalog.format('%L, 0', $lookback$)"),
     // Every scan covers the last 5 s again, because a row that is due now may commit a little later.
     ("$lookback$", "now() - interval '5 s'"),
@@ -131,31 +133,33 @@ impl MoveRound<'_> {
 
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
+        // The transaction switches to the move's timeout after the selection. `followed_by` makes the client wait for the longer one.
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
         let moved =
             session.query_text_rows(&operation, limits, &self.move_sql(&key, position)).await?;
         let [
             position,
-            blocked,
+            blocked_keys,
             scan_time,
-            at_horizon,
+            hit_scan_limit,
             rows,
-            deferred,
-            recovered,
-            set_aside,
+            has_deferred,
+            has_successful_retry,
+            has_new_failure,
             total_time,
         ] = first_row_values(&moved);
         Ok(RoundOutcome {
-            next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked)),
+            // The position is empty if another relay was moving rows.
+            next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked_keys)),
             subscription: None,
             scan_time: parse_seconds(probe_time) + parse_seconds(scan_time),
             batch: Some(MovedBatch {
                 rows: rows.parse().unwrap_or(0),
                 time: parse_seconds(total_time).saturating_sub(parse_seconds(scan_time)),
-                has_deferred: deferred == "on",
-                has_successful_retry: recovered == "on",
-                has_new_failure: set_aside == "on",
-                hit_scan_limit: at_horizon == "on",
+                has_deferred: has_deferred == "on",
+                has_successful_retry: has_successful_retry == "on",
+                has_new_failure: has_new_failure == "on",
+                hit_scan_limit: hit_scan_limit == "on",
             }),
         })
     }
@@ -170,6 +174,18 @@ impl MoveRound<'_> {
 
     /// Builds the transaction that selects a batch from `probed_position` on, and moves it. `DO` blocks cannot return
     /// values, so they leave their results in `pgoutbox.*` settings, which are initialized first and selected last.
+    ///
+    /// | Setting | Meaning |
+    /// |---|---|
+    /// | `due`, `retried` | The `ctid`s of the locked rows, for their first attempt and for a retry |
+    /// | `position`, `blocked` | Where the next scan starts, and the keys that are blocked before that position |
+    /// | `scanned` | The seconds that the scan took |
+    /// | `is_partial` | Due rows may remain even if the batch is not full |
+    /// | `at_horizon` | The scan has reached its row limit |
+    /// | `moved` | The number of moved rows |
+    /// | `deferred` | A row was deferred because of a lock |
+    /// | `recovered` | The retry of a row has succeeded |
+    /// | `set_aside` | A row has failed for the first time |
     fn move_sql(&self, key: &str, probed_position: &str) -> String {
         format!(
             "SET LOCAL client_min_messages = error;

@@ -95,7 +95,8 @@ impl ScheduleTable {
     }
 
     /// Returns [`Self::create_sql`] behind a check that fails if a publication with subscribers would include the new table.
-    /// Their replication could stop at the unknown table, or receive its rows. `allow_published` turns the check off.
+    /// A subscriber that lacks the table could stop replicating, and any other would receive the scheduled events before they are due.
+    /// The setting `schedule.allow_published` turns the check off.
     pub fn guarded_create_sql(&self, source: &PostgresConfig) -> String {
         let guard = format!(
             "DECLARE\n    publication text := ({});\nBEGIN\n    IF publication IS NOT NULL AND {} IS NULL THEN\n        \

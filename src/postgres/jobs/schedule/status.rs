@@ -38,8 +38,8 @@ pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
     .with_statement(Duration::from_secs(5))
     .with_lock(Duration::from_millis(100));
 
-/// The SQL for the event ID of the row `found`. It falls back to the `schedule_id`, because a serial event ID does not
-/// exist before the move. `$id$` is the name of the event ID's column.
+/// The SQL for the event ID of a row whose table has the alias `found`. `$id$` is the name of the event ID's column. A serial event
+/// ID is assigned only when the row is moved to the outbox, so the expression falls back to the row's `schedule_id`.
 const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
 
 /// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan stops at 10,000 rows.
@@ -187,6 +187,7 @@ pub(super) fn subscription_message(table: &str, subscription: &str) -> String {
 
 impl ScheduleTable {
     pub async fn status(&self, session: &SqlSession) -> Result<ScheduleStatus, Failure> {
+        // An obstacle is a problem that keeps all rows from being moved.
         let obstacle = self.obstacle(session).await?;
         let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));
         let UnredactedStatus { mut counts, failed_row } =
@@ -224,7 +225,7 @@ impl ScheduleTable {
 
     /// Whether a row that was due at `time` is still in the table, with or without an error.
     pub async fn has_due(&self, session: &SqlSession, time: Timestamp) -> Result<bool, Failure> {
-        // Each of the two conditions has a partial index of its own.
+        // The rows with and without an error are in different partial indexes, so each kind gets its own subquery.
         let subqueries = ["error IS NULL", "error IS NOT NULL"].map(|index_predicate| {
             format!("EXISTS (SELECT FROM $schedule$ WHERE {index_predicate} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
         });

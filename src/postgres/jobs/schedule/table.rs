@@ -19,18 +19,19 @@ const COMMENT_PREFIX: &str = "Scheduled events for ";
 
 /// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
 const FRAGMENTS: [(&str, &str); 6] = [
-    // This query compares the two tables. Its first two columns are a problem that prevents any move, and its fix.
+    // This query compares the schedule table with its outbox. Its first two columns are a problem that prevents any move, and its fix.
     ("$layout$", include_str!("layout.sql")),
     // These bookkeeping columns belong to the schedule table itself.
     ("$own_columns$", "'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at'"),
-    // This holds for an outbox column that gets a fresh value at the move, instead of a copied one. Polling would skip a
-    // row with an old `xid` or sequence value, and the audit would skip a backdated row.
-    // `$mark$` names the status column, and `$times$` lists the columns that can hold the creation time.
+    // This condition on `pg_attribute` selects the outbox columns that get a fresh value at the move, instead of a copied one:
+    // identity and generated columns, the status column (`$mark$`), the creation time (one of `$times$`), and columns that default
+    // to a sequence or the transaction ID. With old values there, polling and the audit would take the row for an old one, and skip it.
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
             OR attname = ANY ($times$) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
             OR EXISTS (SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
                        AND CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END ~ '^(nextval|pg_current_xact_id)[(]'))"),
-    // These are the sequences in the outbox's column defaults that the relay's role may not use.
+    // These are the sequences in the outbox's column defaults that the relay's role may not use. The enclosing statement must
+    // define `outbox` as that table's OID.
     ("$denied_sequences$", "SELECT seqrelid::regclass FROM pg_attrdef
         JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
         JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = outbox AND NOT has_sequence_privilege($role$, seqrelid, 'USAGE, UPDATE')"),
@@ -101,7 +102,8 @@ impl ScheduleTable {
 
     /// Fills in the fragments and this table's names.
     pub(super) fn sql(&self, template: &str) -> String {
-        self.sql_with_key(template, "")
+        let no_key = "";
+        self.sql_with_key(template, no_key)
     }
 
     /// Fills in a template that also uses `$key$`. `key` is the quoted column of the aggregate ID.
@@ -111,11 +113,12 @@ impl ScheduleTable {
         let TableConfig { mark, retention, .. } = &self.outbox;
         let outbox = qualified(&self.outbox);
         let schedule = self.name.sql();
-        // The status column's `unsent` value is quoted twice, because it becomes part of a dynamic statement.
+        // `mark` configures the status column, and its `unsent` value is the status of a new row. That value is quoted twice, because
+        // PL/pgSQL reads it as a string and then inserts it into a dynamic statement, where it must still be a literal.
         let unsent = mark
             .as_ref()
             .and_then(|it| it.values.as_ref())
-            .map(|[unsent, _]| literal(&literal(unsent)));
+            .map(|[unsent, _sent]| literal(&literal(unsent)));
         let time_columns = ["created_at"]
             .into_iter()
             .chain(retention.as_ref().and_then(|it| it.column.as_deref()));
@@ -141,7 +144,9 @@ impl ScheduleTable {
                 ("$mark$", &literal(mark.as_ref().map_or("processed_at", |it| &it.column))),
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
+                // The ID has at most one candidate column, so `concat` yields its name or an empty string.
                 ("$id$", &literal(&self.candidate_columns(Role::Id).concat())),
+                // These columns get an index, so that the application can cancel events by their ID or aggregate ID.
                 (
                     "$indexed$",
                     &text_array(
