@@ -3,7 +3,8 @@
 //!
 //! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position on.
 //! `max_slot_wal_keep_size` limits the slots. In addition, once the relay's lag exceeds its WAL *budget*, it parks the
-//! waiting events, which *releases* its slot to advance. That works until the parking *headroom*, in bytes, is used up.
+//! waiting events, which *releases* its slot to advance. The parking *headroom* is how many more bytes of WAL the server can
+//! write before their events fill the parking table. It is `None` if parking cannot release the slot.
 
 use std::time::Duration;
 
@@ -63,13 +64,13 @@ impl ExhaustionForecaster {
         let [slot, other_slot, archiver] = sample.retained_from();
         let confirmed = sample.report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
         self.slot.add_sample(now, end, slot, confirmed);
-        // No confirmed position is known for the other two.
-        self.other_slot.add_sample(now, end, other_slot, None);
-        self.archiver.add_sample(now, end, archiver, None);
+        let no_confirmed_position = None;
+        self.other_slot.add_sample(now, end, other_slot, no_confirmed_position);
+        self.archiver.add_sample(now, end, archiver, no_confirmed_position);
     }
 
-    /// Notes the relay's budget, and returns whether an outage has just ended. The slot's trend then still describes the outage,
-    /// and `restart_lsn` has not had time to follow the catch-up.
+    /// Records whether the relay's `budget` shows an outage, and returns whether one has ended within the release delay. The slot's
+    /// trend is misleading during that time, because the relay has caught up, but `restart_lsn` has not advanced yet.
     pub(super) fn has_outage_just_ended(
         &mut self,
         now: Duration,
@@ -89,8 +90,11 @@ impl ExhaustionForecaster {
     /// Writes the forecasts into the report of the latest sample.
     ///
     /// `expects_release` is set if an outage has just ended, or another instance is responsible for the slot. The slot is
-    /// then assumed to advance in time, unless it already retains more than the budget explains. The same is always
-    /// assumed for another shard's slot.
+    /// then assumed to advance in time, unless it already retains more than the budget plus the WAL of one release delay. The same is
+    /// always assumed for another shard's slot.
+    ///
+    /// `budget` is what the relay's running session reports. `sample.wal_budget` is only the budget's size, which is known even
+    /// without a session.
     pub(super) fn forecast(
         &self,
         sample: &mut ServerSample,
@@ -121,7 +125,8 @@ impl ExhaustionForecaster {
         // The remaining forecast is for the WAL volume.
         let Some(VolumeUsage { wal, free }) = volume else { return };
         let room = i64::try_from(free).unwrap_or(i64::MAX);
-        // The server enforces the slots' limit only at a checkpoint, so they can exceed it by `max_wal_size`.
+        // A slot can fill the volume only if the server does not invalidate it first. The server enforces the slots' limit only at a
+        // checkpoint, so they can exceed it by `max_wal_size`.
         let slots_can_fill = report
             .max_slot_wal_keep_size
             .is_none_or(|limit| limit + sample.max_wal_size >= wal.saturating_add(free));
@@ -134,6 +139,7 @@ impl ExhaustionForecaster {
         }
 
         let mut by_own_slot = None;
+        // A volume that is already full is reported even if the slots' limit should have prevented that.
         if (slots_can_fill || free == 0)
             && let Some(seconds) = self.seconds_until_slot_fills(report, room, budget)
         {
@@ -171,10 +177,12 @@ impl ExhaustionForecaster {
         let headroom = budget
             .filter(|it| parking_releases_slot(report, retained, room, it.bytes))
             .and_then(|it| it.parking_headroom);
+        // Under pressure, the lag exceeds the budget.
         let is_parking_full = budget.is_some_and(|budget| {
             budget.state.is_under_pressure() && budget.parking_headroom.is_none()
         });
         match headroom {
+            // The slot advances until the parking table is full, and only then begins to use up `room`.
             Some(headroom) => self.seconds_to_write(headroom as f64 + room as f64),
             // The trend still shows the slot's last advance, but from now on the slot retains all new WAL.
             None if is_parking_full => self.seconds_to_write(room.max(0) as f64),
@@ -203,7 +211,10 @@ fn parking_releases_slot(
     let peak =
         budget as f64 + report.wal_bytes_per_second.unwrap_or_default() * RELEASE_DELAY_SECONDS;
     let growth_until_peak = peak - retained as f64;
+    let peak_is_ahead_and_fits = (0.0..room as f64).contains(&growth_until_peak);
+    // `holding` lists the open transactions, oldest first. One counts as long once it has lasted for half the release delay.
     let oldest_transaction = report.holding.first();
-    (0.0..room as f64).contains(&growth_until_peak)
-        && oldest_transaction.is_none_or(|oldest| oldest.age_seconds < RELEASE_DELAY_SECONDS / 2.0)
+    let has_no_long_transaction =
+        oldest_transaction.is_none_or(|oldest| oldest.age_seconds < RELEASE_DELAY_SECONDS / 2.0);
+    peak_is_ahead_and_fits && has_no_long_transaction
 }

@@ -27,7 +27,8 @@ const STALL_PERIOD: SamplingPeriod =
 const MIN_SAMPLES: u32 = 6;
 /// If the slot may have a reader, the first forecast also waits this long for the first step of `restart_lsn`.
 const FIRST_STEP_WAIT: Duration = Duration::from_secs(25);
-/// A slot that retains less than this share of new WAL counts as keeping up, because the steps alone can cause as much.
+/// A slot that retains less than this share of new WAL counts as keeping up. Even a healthy slot can appear to retain that much,
+/// depending on where the samples fall between the steps of `restart_lsn`.
 const MIN_RETAINED_SHARE: f64 = 0.25;
 /// A forecast beyond 30 days is not reported, because the conditions will have changed by then.
 pub(super) const MAX_FORECAST_SECONDS: f64 = 30.0 * 86_400.0;
@@ -62,7 +63,9 @@ impl WalGrowth {
         Self { interval, samples: VecDeque::new() }
     }
 
-    /// Records that the WAL has reached `position`. `confirmed` reveals an active reader sooner than `retained_from` does.
+    /// Records that the WAL has reached `position`. `retained_from` is the slot's `restart_lsn` or the archiver's position.
+    /// `confirmed` is the slot's `confirmed_flush_lsn`, whose movement shows that a client is reading before `restart_lsn` first moves.
+    ///
     /// A position before the previous one comes from another server, so the history is then discarded.
     pub(super) fn add_sample(
         &mut self,
@@ -105,9 +108,10 @@ impl WalGrowth {
     fn retained_share(&self) -> Option<f64> {
         let first = self.samples.front()?;
         let last = self.samples.back()?;
-        // There is no share either if nothing retains WAL.
+        // Return `None` if no WAL is retained at all, as when the slot does not exist.
         last.retained_from?;
         let span = last.at.saturating_sub(first.at);
+        // Only a confirmed position that is known and has not moved shows that no client reads the slot.
         let may_have_reader = last.confirmed.is_none() || last.confirmed != first.confirmed;
         if span < self.interval * (MIN_SAMPLES - 1) || (may_have_reader && span < FIRST_STEP_WAIT) {
             return None;

@@ -28,11 +28,14 @@ const SAMPLE_TIMEOUTS: Limits =
 
 /// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and `$2` includes the other slots.
 ///
-/// - `wal` is the end of the WAL. Positions that are read a moment later may be past it, hence `greatest`.
+/// - `wal` is the end of the WAL. A position that is read a moment later may be past it, so `greatest` keeps the lags from being negative.
 /// - `slot` restores the true confirmed position. The relay may confirm a position 1 or 2 bytes before the 8-byte
 ///   aligned one, as a tag by which its next session can tell that no other client has moved the slot.
-/// - `shown` has the statistics of the reported slots. It reads the columns of newer servers through JSON.
-/// - `holding` omits transactions without an xid, which do not hold a slot back, and those younger than a second.
+/// - `shown` has the statistics of up to 100 slots, with the relay's own first. Columns that only newer servers have are read from
+///   the row as JSON, so that they are NULL on an older server instead of failing the query.
+/// - `sees_others` says whether the role may see the activity of other roles.
+/// - `holding` lists the five oldest open transactions, which hold the slot back. It omits those without an xid, which do not, and
+///   those younger than a second.
 /// - [`SlotSampler::prepare`] fills in the placeholders `$inbox_duplicates$` and `$is_busy$` (the walsender is decoding).
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (

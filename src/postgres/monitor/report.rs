@@ -43,7 +43,8 @@ pub struct SlotReport {
     pub standbys: Vec<StandbySlot>,
     /// The walsender that serves the relay's slot.
     pub walsender: Option<Walsender>,
-    /// `synchronous_standby_names` matches the relay, which therefore stays disconnected.
+    /// Whether `synchronous_standby_names` matches the relay's name. The relay then does not stream, because the application's
+    /// commits would wait for it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_synchronous: bool,
     /// The size of the slot's spill files; `None` without `pg_monitor`.
@@ -105,7 +106,7 @@ pub struct SlotReport {
     pub seconds_to_full_parking: Option<f64>,
     /// Lines for the operator that say which metrics are unavailable, and how to get them.
     pub missing: Vec<String>,
-    /// The lines of `missing` that name a factor that the forecasts ignore. The relay's alerts quote them.
+    /// Those lines of `missing` that say what the forecasts could not take into account, such as the archiver. Alerts quote them.
     #[serde(skip)]
     pub forecast_omissions: Vec<String>,
     /// One line for each danger to the slot or the server, with its fix.
@@ -153,6 +154,7 @@ impl SlotReport {
         let SlotStatistics { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
         let mut danger =
             Danger::from_wal_status(name, wal_status.as_deref()?, invalidation_reason.as_deref())?;
+        // The remedy is the danger's fix. The operator need not run `pgoutbox recover` if the relay replaces a lost slot itself.
         if self.recovers_lost_slot && danger.remedy == Remedy::Recover {
             danger.remedy = Remedy::Text(
                 "none, unless the relay halts: `on_slot_lost: recover` replaces the slot",

@@ -74,7 +74,7 @@ impl TableMonitor {
         self.incomplete_keys =
             IncompleteStatus::of(&incomplete::read(session, stored.set_name()).await?);
 
-        // State that was restored from a dump is not trusted.
+        // A state that was copied from another database, as by restoring a dump, is not trusted, so its gaps are not counted.
         let may_have_gaps =
             stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
         // A relay in WAL mode that is catching up from its tables creates its slot afterwards.
@@ -84,11 +84,14 @@ impl TableMonitor {
             let no_backfills = BTreeMap::new();
             self.backfill = self.backfill_meter.update(no_backfills, awaits_slot, Instant::now());
         }
+        // Without gaps, only a polling relay has rows to count. Even that count is skipped while `is_idle` says that the backlog was
+        // empty at the last count, and still counts as empty.
         if !may_have_gaps && (!is_polling || self.backlog_counter.is_idle(session, &stored).await?)
         {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
         }
 
+        // The cached table descriptions are reused unless the set of tables or their definitions have changed.
         let (catalog, _) = match self.catalog.take() {
             Some((catalog, oids))
                 if oids == stored.table_oids() && !catalog.is_stale(session, source).await? =>
@@ -146,6 +149,7 @@ impl TableMonitor {
         };
 
         let audit_findings = AuditStore { session, relay: stored.set_name() };
+        // If this query fails, `with_state` still updates those fields of the previous result that come from the relay's state.
         let status = audit_findings.status(state).await;
         let previous = self.receipts.take().unwrap_or_default();
         self.receipts = Some(status.unwrap_or_else(|_| previous.with_state(state)));
@@ -160,6 +164,8 @@ fn running_backfills(
 ) -> BTreeMap<u32, TableProgress> {
     let tables = catalog.tables.values().filter(|table| state.will_backfill(source, table));
     let running = tables.filter_map(|table| {
+        // The pin is the stored record of a pinned table. It has the error that suspended the table, if any, and the backfill's
+        // `target`, with the row count from the survey. The checkpoint has a cursor only for the table that is being read now.
         let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
         let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);
         let rows_done = cursor.and_then(|cursor| cursor.rows).unwrap_or(0);

@@ -17,7 +17,8 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// The minimum interval between listings of `pg_wal` that serve to date WAL from before the first sample.
+/// The samples cannot tell the age of WAL that was written before the first of them, so that age is taken from the modification
+/// time of its file. `pg_wal` is listed for this purpose at most once per this interval.
 const MIN_WAL_LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the history of the samples.
@@ -75,7 +76,7 @@ impl Watcher {
     }
 
     /// Adds the sample's positions to the history. If the report also needs a listing of `pg_wal`, returns the position
-    /// whose segment the listing should date.
+    /// for which the listing should report the age of the segment file.
     pub(super) fn record_sample(&mut self, now: Duration, sample: &ServerSample) -> Option<Lsn> {
         let position = sample.report.wal_position;
         let slot = sample.report.slot.as_ref();
@@ -84,6 +85,8 @@ impl Watcher {
         self.exhaustion.add_sample(now, sample);
 
         let needs_wal_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
+        // The file's age is needed if the samples give only a lower bound for the age of the confirmed position. It is measured again
+        // only after that position has moved.
         let needs_file_age = confirmed.is_some_and(|confirmed| {
             let predates_samples = matches!(self.wal_ages.age_of(now, confirmed), Age::AtLeast(_));
             predates_samples
@@ -108,7 +111,8 @@ impl Watcher {
         let missing = self.omissions(&sample, disk, relay);
         let volume = self.volume_usage(&sample, disk);
         let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
-        // In both cases, the slot is expected to advance although its recent trend does not show that.
+        // Right after an outage, `restart_lsn` has yet to follow the relay's progress. And if another instance reads the slot, that
+        // instance is assumed to keep it moving. The forecast then expects an advance although the recent trend shows none.
         let expects_slot_to_advance = has_outage_just_ended || defers_to_other_instance(relay);
         self.exhaustion.forecast(&mut sample, volume, relay.wal_budget, expects_slot_to_advance);
 
@@ -116,7 +120,8 @@ impl Watcher {
         report.lag.looked_at = Some(Timestamp::now());
         if let Some(slot) = &mut report.slot {
             self.update_inactive_time(now, slot);
-            // A relay that has received nothing is at position zero, so the unconfirmed WAL is the upper bound.
+            // A relay that has received nothing yet is at position zero, which would make all WAL count as unread. The result is
+            // therefore limited to the unconfirmed WAL.
             let bytes_past_received = report.wal_position.bytes_since(relay.received.lsn());
             report.unread_wal_bytes =
                 slot.confirmed_lag_bytes.map(|lag| lag.min(bytes_past_received));
@@ -224,11 +229,13 @@ impl Watcher {
         if !sample.lists_wal {
             lines.push(format!("the size and age of WAL files (`pg_ls_waldir`): `{grant}`"));
         }
+        // The version is `server_version_num`, in which 170000 is PostgreSQL 17.
         if sample.version < 170_000 {
             let newer = "`inactive_since`, `invalidation_reason`, `failover` and `synced`";
             lines.push(format!("{newer}: only PostgreSQL 17 and later report them"));
         }
         lines.extend(match &relay.slot {
+            // A relay that starts with a backfill creates its slot afterwards, so the slot is not reported as missing until then.
             Some(_) if sample.report.slot.is_some() || sample.report.backfill.is_some() => None,
             Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
             None => Some(
@@ -245,6 +252,7 @@ impl Watcher {
         } else if self.config.wal_volume.is_none()
             && (sample.report.max_slot_wal_keep_size.is_none() || sample.archiver.is_some())
         {
+            // The volume's size is worth asking for, because an unlimited slot or a failing archiver can fill it.
             lines.push(format!(
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));
@@ -254,6 +262,8 @@ impl Watcher {
                     .to_owned(),
             );
         }
+        // During an outage, the instance that reads the slot parks events once its lag exceeds the WAL budget. Only that instance knows
+        // how much more it can park.
         if defers_to_other_instance(relay)
             && sample.wal_budget.is_some()
             && has_disconnected_sink(relay)
@@ -264,7 +274,7 @@ impl Watcher {
     }
 }
 
-/// Whether another instance may be reading the slot, because this one stands by or waits for a broker to start.
+/// Whether another instance may be reading the slot, because this one stands by or cannot start until a sink connects.
 fn defers_to_other_instance(relay: &RelayStatus) -> bool {
     match relay.state {
         State::Standby { .. } => true,

@@ -1,7 +1,8 @@
 //! Tests the forecast of how many seconds remain until a slot exceeds its WAL limit.
 //!
 //! Each test drives a simulated server, which writes WAL and advances its slot one sample at a time. The forecast needs
-//! six samples, averages over the last 90 s, and is `None` while the slot keeps up.
+//! six samples, averages over the last 90 s, and is `None` while the slot keeps up or the limit is over 30 days away.
+//! The assertion messages call a sample a *look*.
 
 use proptest::prelude::*;
 
@@ -70,6 +71,7 @@ fn steady_growth_is_forecast_to_the_second() {
 fn the_forecast_stays_zero_once_the_limit_is_reached() {
     let mut server = Server::new(50 * MIB);
     let forecast: Vec<_> = (0..20).map(|_| server.write_and_forecast(5 * MIB)).collect();
+    // The tenth sample reaches the limit of 50 MiB, and ten more follow.
     assert_eq!(forecast[9..], [Some(0.0); 11]);
 }
 
@@ -107,6 +109,7 @@ fn an_active_slot_has_no_forecast_before_restart_lsn_first_advances() {
     stuck.growth = WalGrowth::new(Duration::from_secs(1));
     stuck.confirmed = Some(stuck.wal_end);
     let forecast: Vec<_> = (0..6).map(|_| stuck.write_and_forecast(MIB)).collect();
+    // 6 of the 1000 MiB are used, and the WAL grows by 1 MiB/s.
     assert_eq!(forecast[5], Some(994.0));
 }
 
@@ -114,6 +117,7 @@ fn an_active_slot_has_no_forecast_before_restart_lsn_first_advances() {
 #[test]
 fn very_slow_growth_has_no_forecast() {
     let mut server = Server::new(1000 * MIB);
+    // At 100 bytes per sample, the limit is more than a year away.
     assert!((0..100).all(|_| server.write_and_forecast(100).is_none()));
 }
 
@@ -187,6 +191,7 @@ fn a_wal_position_that_moves_backwards_resets_the_forecast() {
     assert_eq!(server.write_and_forecast(0), None);
     assert_eq!(server.growth.bytes_per_second(), None);
     let forecast: Vec<_> = (0..5).map(|_| server.write_and_forecast(5 * MIB)).collect();
+    // The new history began with the sample right after the failover, so the last of these five is its sixth.
     assert!(forecast[..4].iter().all(Option::is_none) && forecast[4].is_some(), "{forecast:?}");
 }
 
@@ -202,7 +207,8 @@ fn a_slot_without_a_restart_lsn_has_no_forecast() {
             restart_lsn,
             confirmed,
         );
-        assert_eq!(growth.seconds_until_full(1000), None);
+        let bytes_until_limit = 1000;
+        assert_eq!(growth.seconds_until_full(bytes_until_limit), None);
     }
 }
 
@@ -230,6 +236,7 @@ proptest! {
         rate in MIB..500 * MIB,
         noise in prop::collection::vec(-0.5_f64..0.5, 20..60),
     ) {
+        // The limit lasts for 200 intervals, and the test runs for fewer than 120.
         let mut server = Server::new(rate * 200);
         let rate_factors = noise.iter().flat_map(|noise| [1.0 + noise, 1.0 - noise]);
         for (sample, factor) in rate_factors.enumerate() {
