@@ -1,7 +1,8 @@
 //! Runs the periodic *rounds* of the background audit, for the auditor task.
 //!
 //! A round scans the tables for *unaccounted* rows, which are processed but have no receipt, and then expires old
-//! receipts. The tables share a budget of bytes to read, and an unfinished scan continues in the next round. //!
+//! receipts. The tables share a budget of bytes to read, and an unfinished scan continues in the next round.
+//!
 //! The [`Expiry`] of a round chooses a *cutoff*: the time before which a table's receipts are old enough to be deleted. An audited
 //! table's receipt horizon advances to the cutoff only after a scan has compared the earlier rows with their receipts.
 
