@@ -164,7 +164,7 @@ fn running_backfills(
 ) -> BTreeMap<u32, TableProgress> {
     let tables = catalog.tables.values().filter(|table| state.will_backfill(source, table));
     let running = tables.filter_map(|table| {
-        // The pin is the stored record of a pinned table. It has the error that suspended the table, if any, and the backfill's
+        // The pin is the stored record of a pinned table. It has the error of the last read, if that failed, and the backfill's
         // `target`, with the row count from the survey. The checkpoint has a cursor only for the table that is being read now.
         let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
         let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);

@@ -53,7 +53,7 @@ const FRAGMENTS: [(&str, &str); 10] = [
     ("$is_blocked$", "coalesce((deliver_at, schedule_id) >
         ((blocked -> candidate.$key$::text ->> 0)::timestamptz, (blocked -> candidate.$key$::text ->> 1)::bigint), false)"),
     // This begins a query that merges the entries of several such objects, and keeps each key's earliest position. It sorts the
-// positions in descending order, because `jsonb_object_agg` keeps the last value of a duplicate key.
+    // positions in descending order, because `jsonb_object_agg` keeps the last value of a duplicate key.
     ("$earliest$", "SELECT coalesce(jsonb_object_agg(key, value ORDER BY (value ->> 0)::timestamptz DESC, (value ->> 1)::bigint DESC), '{}') FROM"),
     // The variable `horizon` is the last position that the scan may visit.
     ("$is_in_range$", "deliver_at <= horizon.deliver_at AND (deliver_at, schedule_id) <= (horizon.deliver_at, horizon.schedule_id)"),
