@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// The server stores a timeout as a 32-bit number of milliseconds.
+/// The server stores a timeout as a signed 32-bit number of milliseconds. This is a round number within that range, about 23 days.
 const MAX_TIMEOUT_MILLIS: u32 = 2_000_000_000;
 
 /// The settings that a statement overrides. It inherits all others from its open transaction or
@@ -101,8 +101,10 @@ impl Limits {
         Self { setting_bits: self.setting_bits | setting.bit(), ..self }
     }
 
-    /// Declares that a string of several statements changes to the limits `later` partway through. The caller must put their
-    /// [`local_sql`](Self::local_sql) into that string. This call only makes the client wait for the longer statement timeout.
+    /// Extends the client's deadline for a string of several statements, which starts under `self` and switches to `later` partway through.
+    /// The client then waits for the longer of the two statement timeouts.
+    ///
+    /// This does not send `later` to the server. The caller must put `later.local_sql()` into the string where the switch belongs.
     pub const fn followed_by(self, later: Self) -> Self {
         Self { later_statement_millis: later.statement_millis, ..self }
     }

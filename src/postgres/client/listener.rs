@@ -27,7 +27,7 @@ pub async fn listen(
 ) -> Result<Option<SqlSession>, Failure> {
     let settings = &password::with_current_password(settings).await?;
     let mut servers = Servers::new(settings);
-    // The loop ends with an error once no server is left, or at a failure that an operator must fix.
+    // `try_next` fails once no server is left. `record_failure` fails if the search must end early, as after a wrong password.
     loop {
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&notified)).await {
@@ -48,7 +48,7 @@ async fn listen_on(
 ) -> Result<Option<SqlSession>, Failure> {
     let doing = format!("listening on `{settings}`");
     let listening = async {
-        // No pooler forwards this startup option, so the check before `LISTEN` fails behind one.
+        // This detects a pooler: none forwards the startup option `DIRECT_OPTION`, and `REQUIRE_DIRECT_SQL` below fails without it.
         let (client, mut connection) =
             log_in(settings, application_name, DIRECT_OPTION, &doing).await?;
         let session = SqlSession::start(client, async move {

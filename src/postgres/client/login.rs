@@ -52,7 +52,8 @@ impl AttemptFailure {
 
 /// Connects and logs in. `options` is appended to the startup options of `settings`.
 ///
-/// With `sslmode=prefer` or `allow`, a failed attempt may be followed by a fallback, respectively without or with TLS.
+/// If the first attempt fails, a second one may follow, the *fallback*. `sslmode=prefer` tries TLS first and falls back to plaintext, and
+/// `sslmode=allow` does the opposite.
 pub(super) async fn log_in(
     settings: &Settings,
     application_name: &str,
@@ -133,7 +134,7 @@ async fn open_socket(
     doing: &str,
 ) -> Result<SqlSocket, Failure> {
     let owned_settings = settings.clone();
-    // The closure could prepare the socket before it connects, which an SQL session does not need.
+    // `dial` passes each socket to a callback before it connects. An SQL session has nothing to do there, so the callback is empty.
     let socket =
         run_blocking(move || dial(&owned_settings, deadline, |_unconnected_socket| ())).await?;
     let async_socket = socket.set_nonblocking(true).and_then(|()| match settings.host {
@@ -145,7 +146,8 @@ async fn open_socket(
     })
 }
 
-/// Sends an SSLRequest if the settings call for one, which direct TLS does not. Returns whether a TLS handshake must follow.
+/// Asks the server for TLS with an SSLRequest, and returns whether a TLS handshake must follow. No request is sent if this attempt uses no
+/// TLS, or with `sslnegotiation=direct`, where the handshake starts at once.
 async fn request_tls(settings: &Settings, socket: &mut SqlSocket) -> Result<bool, Failure> {
     if !tls::should_request(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);

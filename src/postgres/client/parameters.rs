@@ -27,7 +27,7 @@ const PARAMETERS: [(&str, &str); 13] = [
 const SERVER_PROPERTIES_SQL: &str = "\
 SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL";
 
-/// The properties of a server that determine which parameters can be set on it.
+/// Builds the statements that set the parameters on one server. Its fields are the server's properties that determine what can be set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parameters {
     is_standby: bool,
@@ -36,7 +36,7 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    /// Queries the properties of the connected server. `doing` begins the message of a failure.
+    /// Queries the properties of the connected server. `doing` describes the operation, such as "connecting to …", for a failure's message.
     pub(super) async fn detect(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
         let rows = session.query_text_rows(doing, Limits::INHERITED, SERVER_PROPERTIES_SQL).await?;
         let is_true = |column: usize| rows.first().and_then(|row| row.get(column)) == Some("t");

@@ -101,6 +101,8 @@ mod tests {
 
     #[test]
     fn the_first_matching_line_supplies_the_password() {
+        // The lines are a comment, a malformed line, an exact entry, an entry for any host with the escaped password `t:w\o:`, a catch-all
+        // for the host `a`, an entry for the escaped address `::1`, and one for `localhost`.
         let file = "# a:5432:d:u:no\nbroken\na:5433:d:u:one\n*:5432:d:u:t\\:w\\\\o:\na:*:*:*:three\n\
                     \\:\\:1:5432:d:u:six\nlocalhost:5432:d:v:local";
         assert_eq!(password_for(file, "postgres://u@a:5433/d").as_deref(), Some("one"));

@@ -73,13 +73,15 @@ async fn with_iam_tokens(settings: &Settings, iam: &AwsIam) -> Result<Settings, 
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
 
     let tokens = aws::rds_tokens(iam, &servers, &settings.user).await?;
+    // The first server's token becomes the password. A connection to another server looks up its own with `iam_token`.
     let password = tokens.first().cloned();
     let servers = servers.into_iter().map(|(host, port)| (host.to_owned(), port));
     let source = PasswordSource::RdsIam { iam: iam.clone(), tokens: servers.zip(tokens).collect() };
     Ok(Settings { password, password_source: Some(source), ..settings.clone() })
 }
 
-/// Runs `signing` on a thread and runtime of its own: the caller may or may not be inside another runtime.
+/// Blocks until `signing`, the future that creates the IAM tokens, completes. It runs on a thread and a runtime of its own, because
+/// `block_on` panics if the caller is already inside a runtime.
 fn block_on_own_thread(
     signing: impl Future<Output = Result<Settings, Failure>> + Send,
 ) -> Result<Settings, Failure> {

@@ -28,8 +28,11 @@ const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 6] = [
     (HostingPlatform::CloudNativePg, "streaming_replica", "cnpg.config_sha256"),
 ];
 
-/// Returns the cluster's name, whether Patroni runs the server, and those of the roles `$1` that exist together with their
-/// setting in `$2`. Patroni is recognized by three settings that only it passes on the server's command line.
+/// `$1` and `$2` are parallel arrays with the roles and the settings of [`PLATFORM_SIGNATURES`]. The query returns three columns:
+///
+/// - The cluster's name.
+/// - Whether Patroni runs the server. It is recognized by three settings that only Patroni passes on the server's command line.
+/// - The role of each signature (`mark`) whose role and setting both exist.
 const DETECT_PLATFORM_SQL: &str = "\
 SELECT current_setting('cluster_name'),
        (SELECT count(*) = 3 FROM pg_settings
@@ -108,7 +111,8 @@ impl ManagedServer {
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
             ),
-            // This setting differs between the members, and a member's own file overrides the cluster's configuration.
+            // Each server of a Patroni cluster must list the slots of the other servers, so one cluster-wide value would not do. The setting
+            // goes into the server's own Patroni file, which overrides the cluster's configuration.
             HostingPlatform::Patroni if name == "synchronized_standby_slots" => format!(
                 "set `{name}: '{value}'` under `postgresql.parameters` in the primary's own Patroni file, where each member \
                  lists only its peers, then {}",

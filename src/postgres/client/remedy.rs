@@ -17,7 +17,8 @@ impl Finding {
 }
 
 impl Remedy {
-    /// Builds the remedy of changing a setting that takes effect on reload. `note` follows in parentheses, unless it is empty.
+    /// Builds the remedy of changing a setting that takes effect on reload. In the instructions, `note` follows the command in parentheses,
+    /// unless it is empty. No introductory text (`intro`) precedes the command.
     pub fn set(name: &'static str, value: impl Into<String>, note: &'static str) -> Self {
         Self::Reload { intro: "", name, value: value.into(), note }
     }
@@ -85,14 +86,17 @@ mod tests {
 
     #[test]
     fn patroni_sets_synchronized_standby_slots_in_the_members_own_file() {
-        let fix = Remedy::set("synchronized_standby_slots", "", "")
+        let empty_list = "";
+        let no_note = "";
+        let fix = Remedy::set("synchronized_standby_slots", empty_list, no_note)
             .render(Some(&managed(HostingPlatform::Patroni)));
         assert!(fix.contains("own Patroni file") && !fix.contains("edit-config"), "{fix}");
     }
 
     #[test]
     fn a_list_value_is_one_shell_argument() {
-        let remedy = Remedy::set("synchronized_standby_slots", "a, b", "");
+        let no_note = "";
+        let remedy = Remedy::set("synchronized_standby_slots", "a, b", no_note);
         let fix = remedy.render(Some(&managed(HostingPlatform::Azure)));
         assert!(fix.ends_with(" --value 'a, b'`"), "{fix}");
     }

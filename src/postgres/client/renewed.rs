@@ -93,7 +93,7 @@ impl RenewedSession {
         let usable = self.open.take().filter(|open| !open.session.is_closed());
         let open = match usable {
             Some(open) if Instant::now() < open.renew_at => open,
-            // The future of a login is large, and would otherwise be part of every caller's future.
+            // The future of a login is large. It is boxed so that it does not enlarge every caller's future.
             old => Box::pin(self.renew(old)).await?,
         };
         let open = self.open.insert(open);

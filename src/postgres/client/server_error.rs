@@ -141,22 +141,26 @@ impl<'a> ServerError<'a> {
         let may_be_from_application = self.possible_application_frames().next().is_some();
         let class = self.sqlstate.get(..2).unwrap_or_default();
         let is_safe = match (class, self.sqlstate) {
-            // A function of the application can raise any SQLSTATE with any text.
+            // A function of the application can raise any SQLSTATE with any text. Its error is safe only if it comes from a server routine
+            // that never quotes data.
             _ if may_be_from_application => ROUTINES_WITHOUT_DATA.contains(&routine),
-            // A fatal error is about the connection, and any remaining PL/pgSQL `RAISE` is the relay's own.
+            // A fatal error is about the connection. `exec_stmt_raise` runs PL/pgSQL's `RAISE`, which must come from the relay's own code
+            // here, because the previous rule has handled the application's functions.
             _ if self.is_fatal || routine == "exec_stmt_raise" => true,
             // These are violations of cardinality, a constraint, a triggered change or a check option. The message names the
             // constraint, and only the detail has the values.
             ("21" | "23" | "27" | "44", _) => return Disclosure::MessageOnly,
             // A syntax or access error is about the statement itself, unless a name was looked up during execution.
             ("42", code) if self.has_position || !NAME_LOOKUP_ERRORS.contains(&code) => true,
-            // Without a statement, only a publication's row filter evaluates rows. It cannot look up names, so an unsupported
-            // feature (0A), an unknown database (3D), schema (3F) or object (42) and an internal error (XX) are safe. It can parse
-            // a value, however, which a syntax error (42601) would quote.
+            // An error without a statement comes from a login or from replication. The only expression that sees rows there is a
+            // publication's row filter, which cannot look up a value as a name. An unsupported feature (0A), an unknown database (3D),
+            // schema (3F) or object (42) and an internal error (XX) are therefore safe. A row filter can parse a value, however, and a
+            // syntax error (42601) would quote that value.
             ("0A" | "3D" | "3F" | "42" | "XX", code) if self.statement.is_none() => {
                 code != "42601" || self.quotes_only_known_names(doing)
             }
-            // A lookup has failed during execution. The name must be in quotes, so that it can be checked.
+            // A name lookup has failed during execution, so the name may come from a row. Only quoted text can be compared with the known
+            // names, so a message without quotes is withheld.
             ("42", _) => self.message.contains(QUOTES) && self.quotes_only_known_names(doing),
             // These may quote a value too. Class 54 is an exceeded program limit, and 22023 an invalid parameter value.
             ("0A" | "3D" | "3F" | "54", _) | (_, "22023") => self.quotes_only_known_names(doing),

@@ -117,8 +117,9 @@ mod tests {
     async fn a_forbidden_request_that_arrives_in_chunks_is_rejected_at_its_last_byte() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let allowed = AuthMethods::ALL.without(AuthMethod::Password);
-        let mut stream = SqlStream::new(Either::Left(Either::Right(ours)), allowed);
-        // This is a request for a cleartext password, whose last byte is the method code 3.
+        let unix_socket_without_tls = Either::Left(Either::Right(ours));
+        let mut stream = SqlStream::new(unix_socket_without_tls, allowed);
+        // These are the first 8 bytes of an authentication request. The ninth, which follows below, is the code 3 for a cleartext password.
         for piece in b"R\0\0\0\x08\0\0\0".chunks(3) {
             stream.check_auth_request(piece).unwrap();
         }
