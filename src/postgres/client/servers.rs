@@ -27,8 +27,10 @@ impl Settings {
             && matches!(self.target, SessionTarget::Primary | SessionTarget::ReadWrite)
     }
 
-    /// Returns separate settings for each server except that of the last login. They accept any role, and have their own login
-    /// history. The result is empty unless these settings follow the primary.
+    /// Returns settings for connecting to each server except that of the last login, which is the last known primary. The result is empty
+    /// unless [`Self::follows_primary`] holds.
+    ///
+    /// Each result accepts a server in any role. It has its own login history, so that a login to a standby is not mistaken for a failover.
     pub fn other_servers(&self) -> Vec<Self> {
         if !self.follows_primary() {
             return Vec::new();
@@ -171,8 +173,10 @@ impl Servers {
         }
     }
 
-    /// The SQLSTATE that stands for the whole attempt. Callers close their open connections if it reports a shutdown, so it must
-    /// come from the server that has those connections, and not from a standby that is restarting.
+    /// Chooses the SQLSTATE of the combined failure.
+    ///
+    /// Callers close their existing connections if that code reports a shutdown. It must therefore come from the server of the last login,
+    /// which has those connections, and not from a standby that happens to be restarting.
     fn deciding_code(&self) -> Option<&str> {
         let of_last_used =
             self.failures.iter().find(|(name, _)| Some(name) == self.last_used.as_ref());
@@ -199,6 +203,7 @@ mod tests {
     #[test]
     fn servers_are_tried_in_order_and_the_failure_names_them_all() {
         let mut servers = servers("postgres://u@a:1,b:2/d");
+        // With several hosts, `target_session_attrs` defaults to `primary`.
         for name in ["a:1/d", "b:2/d"] {
             let server = servers.try_next().unwrap();
             assert_eq!(
@@ -215,6 +220,7 @@ mod tests {
     fn only_the_last_used_server_can_report_a_shutdown() {
         let settings = Settings::parse("postgres://u@a:1,b:2/d", /* password */ None).unwrap();
         settings.history.record_login((Host::Tcp("a".into()), 1));
+        // 57P03 is the SQLSTATE of a shutdown, and 53300 that of too many connections. The server `a` is the primary, and is tried first.
         let stopping = Failure::transient("stopping").code("57P03");
         let full = Failure::transient("full").code("53300");
         let silent = Failure::transient("timed out");

@@ -4,10 +4,12 @@
 //! operation, such as "reading the timeline", and begins the message of a failure. Failures are classified by SQLSTATE.
 //! [`Limits`] override a statement's timeouts and planner settings, and `Limits::INHERITED` overrides nothing.
 //!
-//! Statements are unnamed unless the caller prepares them, because a pooler may run each transaction on another server session.
-//! That one would not know the name, or would know it for another client's statement. This also saves two of three round trips.
-//! For the same reason, a session that may be pooled starts each transaction with a *preamble*: the statements that set its
-//! [parameters](super::parameters), sent in the same round trip.
+//! A connection pooler may run each transaction on a different server session. This has two consequences:
+//!
+//! - Statements are unnamed unless the caller prepares them. Another server session would not know a statement's name, or would know it
+//!   for another client's statement. An unnamed statement also takes only one round trip instead of three.
+//! - A session that may be pooled starts each transaction with a *preamble*: the statements that set its
+//!   [parameters](super::parameters). They are sent in the same round trip as the query.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -51,7 +53,8 @@ pub struct SqlSession {
     closed: watch::Sender<Option<Failure>>,
     /// Tracks the server's statement timeouts, from which the client's deadlines are derived.
     deadline: Deadline,
-    /// The settings with all servers, if the session must be on the primary among several. They serve to detect a failover.
+    /// The settings that list all servers, with which a slow query looks for a new primary. This is `None` unless the connection string has
+    /// several servers and requires the primary.
     cluster: Option<Box<Settings>>,
     /// The statements that start each transaction, if the session may be pooled.
     preamble: Option<String>,
@@ -126,14 +129,14 @@ impl SqlSession {
         self.run_extended_after(self.due_preamble(), query)
     }
 
-    /// Runs `query`, in one transaction with the statements of `preamble` if there are any. The first poll queues all three requests,
-    /// so cancellation leaves no transaction open.
+    /// Runs `query`. If there is a `preamble`, three requests are pipelined: `BEGIN` with the preamble, the query, and `COMMIT`. The first
+    /// poll of the future queues all three, so dropping the future cannot leave a transaction open.
     fn run_extended_after<T>(
         &self,
         preamble: Option<&str>,
         query: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Error>> {
-        // Boxed, because it is part of nearly every caller's future.
+        // The future is boxed, because it would otherwise enlarge the future of nearly every caller.
         Box::pin(async move {
             let Some(preamble) = preamble else { return query.await };
             let begin = format!("BEGIN; {preamble}");
@@ -179,7 +182,8 @@ impl SqlSession {
         )
     }
 
-    /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`. `sql` serves only to redact errors.
+    /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`. ///
+    /// This does not send `sql`. It is needed to redact an error, whose message may quote names from the statement, but not row data.
     async fn await_response_within<T>(
         &self,
         doing: &str,
@@ -187,7 +191,8 @@ impl SqlSession {
         limit: Duration,
         response: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
-        // This never completes. If it finds a new primary, the failover task closes the connection, and `response` fails.
+        // This future never completes. If a probe finds a new primary, the task from `close_on_failover` closes the connection, which makes
+        // `response` fail.
         let look_for_primary = async {
             let Some(cluster) = &self.cluster else { return pending::<()>().await };
             for attempt in (0..u32::MAX).cycle() {
@@ -210,7 +215,8 @@ impl SqlSession {
             }
         };
 
-        // "Connection closed" says little, so prefer a reason that the client has recorded, such as a failover.
+        // "Connection closed" says little, so prefer a reason that the client has recorded, such as a failover. Unlike the server's
+        // reasons, those have no SQLSTATE.
         let close_reason = self.closed.borrow().clone();
         match close_reason {
             Some(reason) if error.is_closed() && reason.error_code().is_none() => {
@@ -274,6 +280,7 @@ impl SqlSession {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             return self.query(doing, sql, parameters).await;
         }
+        // With an empty statement, this returns only the settings: the preamble, and `enable_sort = off`.
         let preamble = self.prefix_settings(Limits::INHERITED.with(QuerySetting::NoSort), "");
         let parameters = with_inferred_types(parameters);
         let rows =
@@ -323,7 +330,7 @@ impl SqlSession {
             .map_err(|error| unexpected_result(doing).cause(error))
     }
 
-    /// Like [`read`](Self::read), with limits instead of parameters, in one round trip.
+    /// Runs `sql` under `limits` in one round trip, and deserializes each row like [`read`](Self::read). It takes no query parameters.
     ///
     /// `sql` becomes a subquery, so it cannot contain a data-modifying CTE. Values of the types
     /// `oid`, `xid`, `xid8` and `pg_lsn` arrive as strings.

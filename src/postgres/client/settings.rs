@@ -107,6 +107,8 @@ impl Settings {
     ) -> Result<Self, Failure> {
         let explicit = conninfo::parse_pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
+        // An unknown key is *printable* if it cannot be part of a password, so that the error may name it. `keys::check` below rejects any
+        // other unknown key.
         if let Some(key) = conninfo::printable_unknown_key(&explicit) {
             let is_printable = true;
             return Err(keys::unknown_key_failure(key, is_printable));
@@ -137,11 +139,13 @@ impl Settings {
             value("connect_timeout").map_or(Ok(DEFAULT_CONNECT_TIMEOUT), parse_connect_timeout)?;
         let host = required("host")?;
         let mut servers = parse_servers(host, value("port").unwrap_or_default())?.into_iter();
+        // `parse_servers` returns at least one server, so the default is never used.
         let (host, port) = servers.next().unwrap_or((Host::Tcp(String::new()), DEFAULT_PORT));
         let other_hosts: Vec<_> = servers.collect();
         let user = required("user")?;
         let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
-        let default_target = SessionTarget::default_for(!other_hosts.is_empty());
+        let has_several_hosts = !other_hosts.is_empty();
+        let default_target = SessionTarget::default_for(has_several_hosts);
         let encryption = Encryption::parse(value)?;
 
         let warnings = Warnings::default();
@@ -287,6 +291,7 @@ mod tests {
     #[test]
     fn a_unix_socket_has_no_tls() {
         let settings = parse("postgres:///shop?host=/run/pg&user=relay&port=5433&sslmode=require");
+        // These are the settings with which a connection would try the first server.
         let settings = Servers::new(&settings).try_next().unwrap();
         assert_eq!(settings.encryption.mode, SslMode::Disable);
         assert_eq!((settings.host, settings.port), (Host::Unix("/run/pg".into()), 5433));
@@ -306,6 +311,7 @@ mod tests {
     #[test]
     fn the_documentation_says_which_keys_are_supported() {
         let page = include_str!("../../../docs/connection-strings.md");
+        // A row looks like "| `key1`, `key2` | yes …". It is split into its keys and the rest, which begins with the answer.
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         let keys_documented_as = |answer: &str| {
             let rows = rows.clone().filter(|(_, rest)| rest.starts_with(answer));

@@ -35,6 +35,7 @@ pub(super) fn unusable_variables(
     for key in IGNORABLE_KEYS {
         let Some(name) = defaults::variable_for_key(key) else { continue };
         let Some(text) = environment(name) else { continue };
+        // A variable does not matter if the connection string or the service file overrides it with another value.
         let is_in_effect = value(key) == Some(text.as_str());
         if !is_in_effect {
             continue;
@@ -76,6 +77,7 @@ fn check_conflicts<'a>(
             "a certificate revocation list requires a CA file"
         }
         "sslcrl" | "sslcrldir" if !Path::new(text).exists() => "the path does not exist",
+        // `sslrootcert=system` changes the default mode from `prefer` to `verify-full`, which never falls back to plaintext.
         "ssl_max_protocol_version" if is_version(Some(text), "TLSv1.2") => {
             if is_version(value("ssl_min_protocol_version"), "TLSv1.3") {
                 "it is below `ssl_min_protocol_version`"
@@ -122,11 +124,9 @@ mod tests {
             ("sslmode=verify-full", "PGSSLCRL", "/nonexistent"),
         ] {
             let settings = parse_with_variable(parameters, name, value).unwrap();
-            assert_eq!(
-                Some(&settings),
-                parse_with_variable(parameters, "UNRELATED", "").as_ref(),
-                "{name}"
-            );
+            // The comparison of settings ignores their warnings.
+            let without_variable = parse_with_variable(parameters, "UNRELATED", "");
+            assert_eq!(Some(&settings), without_variable.as_ref(), "{name}");
             let warnings = settings.clone().warnings.take();
             assert!(
                 matches!(&*warnings, [warning] if warning.to_string().contains(name)),

@@ -42,6 +42,7 @@ pub(in crate::postgres::client) fn is_libpq_key(key: &str) -> bool {
 /// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value counts as unset.
 pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
     if !is_libpq_key(key) {
+        // The unknown key may be part of a password with an unescaped separator, so it is not known to be safe to print.
         let is_printable = false;
         return Err(unknown_key_failure(key, is_printable));
     }
