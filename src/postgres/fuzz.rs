@@ -19,7 +19,7 @@ use crate::routing::{ContentKind, Destination, Routed, RoutedEvent, Router};
 
 /// The size of a CopyData frame's header: a type byte, and a 32-bit length that counts everything after the type byte.
 const FRAME_HEADER_BYTES: usize = 5;
-/// The offset of the pgoutput message in a frame, which follows the headers of CopyData and XLogData.
+/// The offset of the pgoutput message in a frame, which follows the headers of CopyData (5 bytes) and XLogData (25 bytes).
 const MESSAGE_OFFSET: usize = 30;
 
 static CONFIG: LazyLock<Config> = LazyLock::new(|| {
@@ -31,6 +31,7 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
 pub fn pgoutput(bytes: &[u8]) {
     let config = &*CONFIG;
     let mut router = Router::new(config);
+    // This turns messages from `pg_logical_emit_message` into events, if they have the prefix that `CONFIG` names.
     let mut logical = LogicalMessages::new(config.source.postgres().map_or(&[], |it| &it.messages));
     let mut relations = HashMap::new();
     let mut transaction = Transaction::default();
@@ -42,6 +43,7 @@ pub fn pgoutput(bytes: &[u8]) {
             if is_in_block { Message::decode_in_block(message) } else { Message::decode(message) };
         let event = match message {
             Ok(Message::Streamed(streamed)) => {
+                // `Content` stands for any message inside a block, so the block stays open after it.
                 is_in_block = matches!(streamed, Streamed::Start { .. } | Streamed::Content);
                 None
             }
@@ -55,9 +57,9 @@ pub fn pgoutput(bytes: &[u8]) {
                 relations.insert(relation.id, Arc::new(shape));
                 None
             }
-            Ok(Message::Insert { relation_id, columns, row }) => {
-                let count = usize::from(columns);
-                let tuple = Tuple::parse(row, columns.into());
+            Ok(Message::Insert { relation_id, columns: column_count, row }) => {
+                let count = usize::from(column_count);
+                let tuple = Tuple::parse(row, column_count.into());
                 tuple.ok().and_then(|tuple| {
                     assert_eq!(tuple.values().count(), count);
                     let shape = Arc::clone(relations.get(&relation_id)?);
@@ -106,6 +108,7 @@ pub fn template(bytes: &[u8]) {
         json!({"topic": "t", "value": {"a": template, "b": {"c": template}}}),
     ] {
         let routes = json!({"routes": [route]}).to_string();
+        // An invalid template makes the configuration invalid, which is an acceptable outcome.
         let Some(config) = with_routes(&CONFIG, &routes) else { continue };
         let transaction = Transaction::default();
         let routed = route_and_check(&mut Router::new(&config), event.clone(), &transaction);

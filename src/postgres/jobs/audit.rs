@@ -1,4 +1,4 @@
-//! Finds *unaccounted* rows: processed rows whose events have neither a receipt nor a parked copy (docs/audit.md).
+//! Finds *unaccounted* rows: processed rows whose events have no receipt and are not parked either (docs/audit.md).
 //!
 //! An [`Expectation`] says which rows of a table need a receipt. A [`Comparison`] scans those rows, one range of blocks
 //! at a time, and looks up their receipts. It has three users:

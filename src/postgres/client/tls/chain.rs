@@ -23,7 +23,7 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // OpenSSL also reports success if the server sent no certificate.
+    // OpenSSL also reports success if the server sent no certificate, so that case gets a generic verification error instead.
     let result = match tls.peer_certificate() {
         Some(_) => tls.verify_result(),
         None => X509VerifyResult::APPLICATION_VERIFICATION,
@@ -37,6 +37,8 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
         // libpq would fall back to plaintext here, which protects less than unverified TLS.
         warn!(%error, fix = error.known_fix(), "using TLS without verification, as `sslmode` allows");
     } else if !encryption.checks_revocation() && verify_with_webpki(encryption, tls).is_some() {
+        // webpki, the verifier of rustls, accepts some chains that OpenSSL rejects. It is not asked if revocation lists are configured,
+        // because it would ignore them.
         warn!(
             server = %settings,
             reason = result.error_string(),

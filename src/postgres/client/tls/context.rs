@@ -75,7 +75,7 @@ fn load_trust_store(
     add_revocation_lists(store, encryption)?;
     let flags = match checks_revocation {
         true => X509VerifyFlags::CRL_CHECK | X509VerifyFlags::CRL_CHECK_ALL,
-        // An intermediate CA in the root file is trusted, although libpq wants its root too.
+        // This flag lets a chain end at an intermediate CA in `sslrootcert`. libpq is stricter, and needs the root CA in that file too.
         false => X509VerifyFlags::PARTIAL_CHAIN,
     };
     store.set_flags(flags).map_err(initialization_failure)

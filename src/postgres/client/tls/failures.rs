@@ -24,7 +24,8 @@ const INTERNAL_ERROR_ALERT: i32 = ALERT_REASON_OFFSET + 80;
 
 /// Builds the failure for a handshake that has ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
-    // If the server's certificate is untrusted, report that instead of the error that this server has sent.
+    // An untrusted certificate is reported in preference to `error`, which may then come from the wrong server. `sslmode=prefer` never
+    // rejects a certificate, so it needs no such check.
     if session.peer_certificate().is_some()
         && settings.encryption.mode != SslMode::Prefer
         && let Err(untrusted) = super::chain::verify(settings, session)
@@ -70,7 +71,8 @@ fn handshake_rejected(settings: &Settings, cause: io::Error, fix: Option<&str>) 
 pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
     let failure =
         Failure::transient(handshake_failure_message(settings)).code(TLS_FAILURE_CODE).cause(cause);
-    // A direct handshake starts without an SSLRequest (`sslnegotiation=direct`).
+    // A direct handshake starts without an SSLRequest (`sslnegotiation=direct`). Older servers do not understand that, and
+    // just close the connection.
     match settings.encryption.is_direct {
         true => failure.fix("before PostgreSQL 17, use `sslnegotiation=postgres`"),
         false => failure,
@@ -104,7 +106,8 @@ pub fn rejection_fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
 /// Returns the fix for `result`, an `X509_V_ERR_*` code from the verification of the server's chain, if one is known.
 fn certificate_fix(result: i32) -> Option<&'static str> {
     Some(match result {
-        // The issuer is unknown, or the certificate is self-signed. A CA that was renewed under its old name causes a bad
+        // The issuer is unknown (2, 20, 21), or a certificate is self-signed (18, 19).
+        // A CA that was renewed under its old name causes a bad
         // signature (7).
         2 | 7 | 18..=21 => "specify the CA certificate: `sslrootcert=/path/to/ca.pem`",
         9 => "check the clocks: the server's certificate is not valid yet",
@@ -115,6 +118,7 @@ fn certificate_fix(result: i32) -> Option<&'static str> {
             "provide a current revocation list for every CA of the chain in `sslcrl`, `sslcrldir` \
              or `~/.postgresql/root.crl`"
         }
+        // The server's key (66) or a CA's key (67) is too small, or a signature's digest is too weak (68).
         66..=68 => "reissue the certificate with a stronger key and signature",
         _ => return None,
     })

@@ -39,6 +39,7 @@ impl Fallback {
         match (settings.encryption.mode, was_encrypted) {
             (SslMode::Prefer, true) => Ok(Self::without_tls(settings, failure)),
             (SslMode::Allow, false) => {
+                // `Prefer` makes the second attempt request TLS.
                 let mut settings = settings.clone();
                 settings.encryption.mode = SslMode::Prefer;
                 Ok(Self { settings, first: failure })
@@ -51,6 +52,8 @@ impl Fallback {
     /// unless a second attempt without TLS has failed for a more specific reason than a rejection.
     pub fn failure_to_report(self, second: Failure) -> Failure {
         debug!(first = %self.first, %second, "both attempts failed");
+        // A rejection may only mean that the server insists on TLS. Any other SQLSTATE, or a network error (transient and without a code),
+        // says more. A permanent failure without a code comes from the client itself, as when it refuses to send a cleartext password.
         let is_second_more_specific = match second.error_code() {
             Some(_) => !is_rejection(&second),
             None => second.class() == FailureClass::Transient,
@@ -82,8 +85,10 @@ mod tests {
     /// Returns the second attempt, if any, after a login under this `sslmode` has failed with the SQLSTATE `code`.
     fn after_login(mode: &str, was_encrypted: bool, code: &str) -> Option<Fallback> {
         let text = format!("host=db user=relay sslmode={mode}");
+        let separate_password = None;
         // The settings come from the connection string alone, without any environment variable.
-        let settings = Settings::parse_with_environment(&text, None, &|_| None).unwrap();
+        let settings =
+            Settings::parse_with_environment(&text, separate_password, &|_| None).unwrap();
         Fallback::after_login(&settings, was_encrypted, Failure::fixable("first").code(code)).ok()
     }
 

@@ -92,6 +92,7 @@ async fn set_missing_horizons(
     else {
         return Ok(());
     };
+    // Describe only the configured tables.
     let extra_table_oids = Vec::new();
     let catalog = Catalog::read(session, source, extra_table_oids).await?;
     if !catalog.tables.values().any(|table| state_as_read.lacks_receipt_horizon(table)) {
@@ -99,10 +100,11 @@ async fn set_missing_horizons(
     }
 
     let now = current_receipt_horizon(session).await?;
-    // This changes the state beside the running session. It fails if another session has raised the epoch by taking over.
+    // `amend_state` writes the state without interrupting the running session, which merges the change at its next write. The *epoch* is a
+    // number that each new session raises, so the write fails if another session has taken over since the state was read.
     amend_state(session, slot, stored.row.epoch, |state| {
-        // The registry describes the relay's tables. If it has changed since it was read, the change may affect rows that
-        // were written after `now`, so the next round must choose a later horizon.
+        // The registry also describes the relay's tables. If it differs from the one read above, a table may have changed after `now`, and
+        // `now` would be too early a horizon. Nothing is set then, and the next round tries again with a later time.
         if state.registry == state_as_read.registry {
             state.set_missing_receipt_horizons(now, &catalog);
         }

@@ -77,6 +77,8 @@ impl Comparison {
         let columns = [
             Expression::column(&table.id_column),
             Expression::from_sql(table.creation_time().map_or("NULL".to_owned(), |it| it.sql)),
+            // The scan reads only *candidate* rows, which need a receipt now or will need one once they are processed. A candidate that
+            // needs none now is therefore unprocessed.
             Expression::from_sql(format!(
                 "CASE WHEN NOT {} THEN tableoid END",
                 expected.rows_needing_receipt()
@@ -116,7 +118,8 @@ impl Comparison {
         Ok(!self.scan.is_done() && self.unaccounted.len() < MAX_UNACCOUNTED)
     }
 
-    /// Stores the rows that were found, except those whose receipts have expired or were discarded during the scan.
+    /// Lists the unaccounted rows that were found. A row may have become exempt during the scan, because its receipt has expired or could
+    /// not be stored. The state of each shard is therefore read again, and such rows are left out.
     pub async fn store_unaccounted(&self, session: &SqlSession) -> Result<(), Failure> {
         if self.unaccounted.is_empty() {
             return Ok(());
@@ -133,6 +136,7 @@ impl Comparison {
         AuditStore { session, relay: self.relay() }.add_unaccounted(&rows).await
     }
 
+    /// Reads the next range of blocks. Processed rows are added to `batch`, and unprocessed ones only update `oldest_unprocessed`.
     async fn read_blocks(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Self { scan, columns, ids, batch, oldest_unprocessed, .. } = self;
         let on_row = |row: &SimpleQueryRow| {
@@ -158,6 +162,7 @@ impl Comparison {
 
     /// Compares the rows that were read so far, and frees their memory.
     pub(super) async fn compare_batch(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        // `wanted` has the keys for which no receipt has been found yet. Rows that are already listed need no lookup.
         let mut wanted = WantedKeys::default();
         for (key, created, _) in &self.batch {
             wanted.insert(*key, *created);
@@ -178,7 +183,7 @@ impl Comparison {
                 table_oid: table.oid,
                 table: table.name.to_string(),
                 id: self.ids.get(id_range).unwrap_or_default().to_owned(),
-                // The signature changes whenever the text of the table's IDs may have changed.
+                // This is a signature of the ID column's definition. If it differs later, the stored text of the ID may be outdated.
                 id_column: table.id_signature(),
                 created_at,
                 found_at,

@@ -56,7 +56,8 @@ impl Expectation {
         self.receipts_needed_since =
             Some(self.receipts_needed_since.map_or(horizon.time, |since| since.min(horizon.time)));
 
-        // The row needs a receipt, lies in the source table or one of its partitions, and is an event of this shard.
+        // The three conditions say that the row is after the horizon and not exempt, that it lies in the source table or one of its
+        // partitions (`member_oids`), and that it passes this shard's row filter.
         let events = Condition::from_sql(format!(
             "{} AND tableoid = ANY (ARRAY{:?}::oid[]) AND {} IS TRUE",
             state.needs_receipt_sql(source_table.oid, &self.table),
@@ -81,7 +82,8 @@ impl Expectation {
             && let Some(since) = self.receipts_needed_since
             && time > since
         {
-            // With a transaction ID of 0, the horizon exempts rows by their creation time alone.
+            // A receipt horizon consists of a transaction ID and a time. No transaction precedes the ID 0, so `later` selects the rows
+            // after this horizon by their creation time alone.
             let later =
                 Condition::from_sql(ReceiptHorizon { xid: 0, time }.later_rows_sql(&self.table));
             for shard in &mut self.shards {
@@ -107,8 +109,10 @@ impl Expectation {
         Condition::any(self.shards.iter().map(|it| it.events.clone()))
     }
 
-    /// Returns whether a row with this creation time no longer needs a receipt in the `later` state. Either the receipt
-    /// horizon has advanced past the row, or the row's event was parked and then discarded while receipts were being lost.
+    /// Returns whether a row with this creation time no longer needs a receipt in `later`, a newer version of the stored state.
+    ///
+    /// That is so if the receipt horizon has advanced past the row. It is also so if the row's event was parked, and the receipt of its
+    /// final outcome could not be stored. The table's entry in the state then has an exemption for parked events with that creation time.
     pub(super) fn has_become_exempt(&self, later: &State, created: Timestamp) -> bool {
         let Some(column) = self.table.creation_time() else { return false };
         self.shards.iter().any(|shard| {
@@ -116,7 +120,8 @@ impl Expectation {
                 state.receipt_horizon(shard.source_oid, &self.table).map(|horizon| horizon.time)
             };
             let old_horizon = horizon_time(&self.state);
-            // `surely_after` adds a margin for a column whose values can be ahead of the real time.
+            // A column without a time zone can be ahead of the real time. `surely_after` allows for that: it returns the lowest value which
+            // proves that a row was created at or after the horizon.
             if let Some(new_horizon) = horizon_time(later)
                 && old_horizon.is_none_or(|old_horizon| new_horizon > old_horizon)
                 && created < column.surely_after(new_horizon)

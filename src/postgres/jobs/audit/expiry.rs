@@ -1,6 +1,6 @@
 //! Deletes old receipts, as part of each round of the background audit.
 //!
-//! The round plans the expiry, audits the affected tables, and then applies it. That first advances the tables' receipt
+//! The round plans the expiry, audits the affected tables, and then applies the plan. Applying it first advances the tables' receipt
 //! horizons, and then deletes only receipts that precede them, so no row loses a receipt that it still needs.
 //!
 //! Receipts are stored under a *receipt source*: the OID and name that their table had at the time. The *owners* of a
@@ -27,9 +27,11 @@ use crate::postgres::store::state::State;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Receipts outlive a table's retention period by this much, because a daily partition is dropped up to a day late.
+/// Receipts outlive a table's retention period by this much. Retention needs a row's receipt when it deletes the row, and a daily partition
+/// is dropped up to 24 hours after its oldest row is due. The other 2 hours are slack.
 const RETENTION_MARGIN: Duration = Duration::from_secs(26 * 3600);
-/// The cutoff advances this many times per retention period, because each step costs a full scan.
+/// The *cutoff*, the time before which receipts expire, advances in only this many steps per retention period. Each step costs a full scan,
+/// because the affected tables are audited before their receipts are deleted.
 const CUTOFF_STEPS_PER_PERIOD: i64 = 4;
 
 /// The plan of which receipts to expire in one round.
@@ -55,6 +57,7 @@ impl Expiry {
         let cutoff = cutoff(config, now);
         let sources = ReceiptSource::all(session, &scope.relay).await?;
 
+        // Find the retired tables to which no receipt and no unaccounted row refers, either by OID or by name.
         let references = sources
             .iter()
             .map(|it| (it.oid, &it.name))
@@ -76,7 +79,8 @@ impl Expiry {
             }
         }
 
-        // A horizon should advance if that frees receipts, or makes an old exemption redundant.
+        // A table's horizon should advance if it has expired receipts, or an *exemption* before the cutoff. An exemption is a stored range
+        // of rows whose receipts were lost, and it can be removed once the horizon has passed those rows.
         let mut due: BTreeSet<u32> =
             expired.iter().flat_map(|(_, owners)| owners).copied().collect();
         for (oid, entry) in scope.states().flat_map(|state| &state.registry.tables) {
@@ -103,7 +107,8 @@ impl Expiry {
         }
         let scope = audit.scope().await?;
         let mut states = Vec::new();
-        // It is unknown which receipts a shard needs while it awaits `pgoutbox recover`.
+        // A shard is untrusted if its state was copied from another database. Until `pgoutbox recover` has run, it is unknown which receipts
+        // that shard needs, so none are deleted.
         if scope.has_untrusted_shard() {
             return Ok(());
         }
@@ -118,13 +123,15 @@ impl Expiry {
             let mut changed = state.clone();
             change(&mut changed);
             if changed != *state {
+                // This write does not interrupt the shard's session. It fails if a new session has raised the epoch by taking over.
                 amend_state(audit.session.get().await?, &stored.row.slot, stored.row.epoch, change)
                     .await?;
             }
             states.push(changed);
         }
 
-        // If no table has a receipt horizon, the audit's progress must record that these receipts have expired.
+        // Advancing a horizon normally records that earlier rows need no receipt. If no table has a horizon, the cutoff is stored with the
+        // audit's results (`findings`) instead, so that the deleted receipts are not taken for missing ones later.
         let has_horizons =
             states.iter().flat_map(|it| it.registry.tables.values()).any(|it| it.horizon.is_some());
         if !has_horizons {
@@ -150,8 +157,8 @@ impl Expiry {
     }
 }
 
-/// Finds the owners of a receipt source. It follows the same rules as [`receipts::may_be_table`], but uses an index,
-/// because a relay can have thousands of tables.
+/// Finds the owners of a receipt source: the tables that match its OID or its name. [`receipts::may_be_table`] makes the same decision for a
+/// single table, whereas this type uses hash maps, because a relay can have thousands of tables.
 struct ReceiptOwners<'a> {
     scope: &'a AuditScope,
     /// The owners' OIDs by a source's OID, which can also be that of a partition, or of a detached table's former parent.
@@ -182,10 +189,12 @@ impl<'a> ReceiptOwners<'a> {
         let by_oid = self.by_oid.get(oid).into_iter().flatten();
         let by_name = self.by_name.get(name).into_iter().flatten();
         let known: Vec<_> = by_oid.chain(by_name).copied().collect();
-        // The receipts of a retired table or of logical messages have no owner.
-        if !known.is_empty() || self.scope.states().all(|it| is_retired_or_message(*oid, name, it))
-        {
+        if !known.is_empty() {
             return known;
+        }
+        // The receipts of a retired table or of logical messages have no owner.
+        if self.scope.states().all(|state| is_retired_or_message(*oid, name, state)) {
+            return Vec::new();
         }
         // A restore and a rename can change both the OID and the name, so an unknown source may be any table.
         self.scope.states().flat_map(State::table_oids).collect()
@@ -195,7 +204,8 @@ impl<'a> ReceiptOwners<'a> {
 /// Returns the earliest receipt horizon of these tables in any shard.
 fn earliest_horizon(states: &[State], oids: &[u32]) -> Option<Timestamp> {
     let entries = states.iter().flat_map(|state| oids.iter().filter_map(|oid| state.entry(*oid)));
-    entries.filter_map(|it| Some(it.horizon.as_ref()?.horizon.time)).min()
+    let stored_horizons = entries.filter_map(|entry| entry.horizon.as_ref());
+    stored_horizons.map(|stored| stored.horizon.time).min()
 }
 
 /// Returns the time before which receipts may expire. They are kept for `receipt_retention`, or longer if a table's

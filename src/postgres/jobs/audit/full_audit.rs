@@ -47,7 +47,8 @@ impl Audit {
                 omitted.extend(omission_reason(&expected.state, &expected.table));
                 continue;
             }
-            // If creation times have no time zone, the rows of the first hours after the receipt horizon are left out.
+            // A creation time without a time zone can be hours ahead of the real time. Rows from the first hours after the receipt horizon
+            // may then really precede it, and are not audited. This adds a message while that applies to even the newest rows.
             omitted.extend(postponement_reason(&expected.state, &expected.table));
             match self.compare(expected, &listed).await {
                 Ok(comparison) => {
@@ -65,7 +66,8 @@ impl Audit {
             }
         }
 
-        // A clean audit proves that all rows are accounted for, up to the time until which they are processed.
+        // Every row committed before `processed_until` is processed, and so was compared above. If nothing was found, that time is stored
+        // as the point up to which all rows are accounted for.
         if all_accounted
             && let Some(until) = scope.processed_until()
             && scope.stored_progress.accounted_until.is_none_or(|stored| until > stored)
@@ -86,13 +88,14 @@ impl Audit {
         let scope = self.scope().await?;
         for table in scope.catalog.tables.values().filter(|it| it.creation_time().is_some()) {
             let Some(expected) = scope.expectation(table) else { continue };
+            // `may_be_in` allows for a rename or a restore of the table since the row was listed.
             let is_in_table = |row: &UnaccountedRow| row.may_be_in(table, &expected.state);
             let mut wanted = WantedKeys::default();
             for row in listed.iter().filter(|row| is_in_table(row)) {
                 wanted.insert(row.key, row.created_at);
             }
 
-            // The search removes every key that is accounted for.
+            // A row's `key` is the digest by which a receipt identifies it. The search removes from `wanted` every key that is accounted for.
             ReceiptSearch::default().run(self.session.get().await?, &expected, &mut wanted).await?;
             let resolved: Vec<_> = listed
                 .extract_if(.., |row| is_in_table(row) && !wanted.contains(row.key))
@@ -109,6 +112,7 @@ impl Audit {
     ) -> Result<Vec<SelectedRow>, Failure> {
         let scope = self.scope().await?;
         let mut selected = Vec::new();
+        // The stored state has an entry for each of the relay's tables. The state of any one shard will do to match rows with tables.
         let Some(state) = scope.states().next() else { return Ok(selected) };
         for table in scope.catalog.tables.values().filter(|it| state.entry(it.oid).is_some()) {
             selected.extend(rows.iter().filter(|row| row.may_be_in(table, state)).map(|row| {
@@ -136,6 +140,7 @@ impl Audit {
         let session = self.session.get().await?;
         // The files are those of the table itself, or of its partitions.
         let files = TableFile::all(session, &expected.table, expected.table.oid).await?;
+        // A conjunction of no conditions is true for every row.
         let all_rows = |_: &TableFile| Some(Condition::all([]));
         let mut comparison = Comparison::begin(session, expected, &files, all_rows, listed).await?;
         // Each step returns whether more remain.
