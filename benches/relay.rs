@@ -173,7 +173,8 @@ use report::Report;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    // The benchmarks start this executable again to run a producer or consumer in a child process.
+    // The benchmarks start this executable again to run a producer or consumer in a child process. `child::run` runs the child
+    // called `name` to its end, or returns `None` if no child has that name.
     if let Some((name, arguments)) = arguments.split_first()
         && child::run(name, arguments).is_some()
     {
@@ -188,7 +189,8 @@ fn main() {
     runtime.block_on(async {
         let mut report = Report::new();
 
-        // These groups have their own servers. The first two run only if `BENCH_ONLY` selects nothing else.
+        // `selects_only` is true if `BENCH_ONLY` selects nothing outside the given group. The next five groups do not use the
+        // shared servers, so the program then ends without starting those. `compare` and `outage` run only when selected alone.
         if report.selects_only("compare") {
             compare::run_selected(&mut report).await;
             return report.finish();
@@ -211,7 +213,8 @@ fn main() {
             return report.finish();
         }
 
-        // Only the drains to the `null` and Kafka sinks need the prepared backlogs, which are slow to write.
+        // Start the shared servers. Backlogs are slow to write, so they are prepared only for the two groups that read them:
+        // `kafka/…`, and `null/…`, whose sink discards its events.
         let needs_backlogs = ["null", "kafka"].iter().any(|name| report.selects_any_in(name));
         let bench = load::Bench::start(needs_backlogs).await;
         report.note(&format!("rows: {}, {}", bench.rows, bench.postgres_version));

@@ -1,8 +1,15 @@
 //! Measures what the background audit and `pgoutbox trace` cost once there are many old rows and receipts. These are the
 //! benchmarks `audit/…`.
 //!
-//! A result can have a *reference*, a second value with which the report compares it. `insert_rows_sql` takes a table, a
-//! number of rows, the rows per transaction, and an SQL expression for the payload.
+//! `insert_rows_sql` takes a table, a number of rows, the rows per transaction, and an SQL expression for the payload, which can
+//! use the row's number `n`. `SEQ_AND_XID_COLUMNS` adds an identity column `seq`, which counts from 1, and a transaction ID.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +31,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         measure_partitioned_audit(bench, report).await;
     }
     if report.selects_any_in("audit/trace") {
+        // The table `timed` has a column `created_at`, and the table `timeless` does not.
         let keep_created_at = "";
         measure_trace(bench, report, "timed", keep_created_at).await;
         measure_trace(bench, report, "timeless", "ALTER TABLE timeless DROP created_at").await;
@@ -34,7 +42,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
 async fn init_relay(bench: &Bench, table: &str) -> (Settings, Topics) {
     let table = table.to_owned();
     let slot = unique_name();
-    // The workload only supplies names for the settings, so its transaction size and end LSN are placeholders.
+    // A `Workload` normally describes a backlog. `relay_settings` reads only its table and its publication, so the transaction
+    // size and the end LSN are placeholders.
     let workload = Workload {
         rows_per_transaction: 1,
         publication: table.clone(),
@@ -56,12 +65,12 @@ async fn deliver_pending_rows(settings: &Settings) {
     relay.terminate().await;
 }
 
-/// Reports how many blocks one audit round reads for a single new row, in a partitioned table whose three times
-/// `BENCH_ROWS` other rows are already audited. The reference is the table's size in blocks.
+/// Reports how many blocks one audit round reads for a single new row of a partitioned table. The table already has `3 *
+/// bench.rows` audited rows. The reference is the table's size in blocks.
 async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     let sql = bench.database.sql();
     let rows_per_partition = bench.rows * 3 / TABLE_PARTITIONS;
-    // A primary key would have to include the partition key.
+    // Remove the primary key on `id`, because a partitioned table's primary key must include the partition key.
     let create_table =
         create_table_sql_with("audited", SEQ_AND_XID_COLUMNS).replace("PRIMARY KEY", "");
     sql.run(&(create_table + " PARTITION BY RANGE (seq)")).await;
@@ -79,7 +88,8 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
     }
 
     let (settings, topics) = init_relay(bench, "audited").await;
-    // With the default budget for the audit's reads, its first scan would postpone the second.
+    // `audit_budget` limits how much the audit may read over time. With the default, the large first round would postpone the
+    // second round, which is the measured one.
     let settings = settings.with("source.postgres.audit_budget", "1000GiB");
     let sum_over_partitions = |expression: &str| {
         format!(
@@ -99,6 +109,7 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
         let mut relay = Relay::streaming(&settings).await;
         sleep(STATISTICS_DELAY).await;
         let blocks_before = query_number(bench, &blocks_read_query).await;
+        // The audit stores in `accounted_until` the time up to which it has checked the rows.
         let finished_audits_query =
             format!("SELECT count(*) FROM pgoutbox.audit WHERE accounted_until > '{began}'");
         let waiting_since = Instant::now();
@@ -116,8 +127,9 @@ async fn measure_partitioned_audit(bench: &Bench, report: &mut Report) {
         blocks = query_number(bench, &blocks_read_query).await - blocks_before;
     }
 
-    let total = query_number(bench, &sum_over_partitions("pg_relation_size(relid) / 8192")).await;
-    report.record("audit/partitions", blocks, "blocks", Some(total));
+    let table_blocks =
+        query_number(bench, &sum_over_partitions("pg_relation_size(relid) / 8192")).await;
+    report.record("audit/partitions", blocks, "blocks", Some(table_blocks));
     Relay::run_command_line(&settings, "pgoutbox drop --force");
     sql.run("DROP TABLE audited").await;
     topics.delete("bench").await;
@@ -132,7 +144,8 @@ async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_cre
     sql.run(&format!("{}; {drop_created_at}", create_table_sql_with(table, SEQ_AND_XID_COLUMNS)))
         .await;
 
-    // These rows precede the relay and get no receipts, so the search for them cannot end early.
+    // Write the rows of the key `old` before the relay exists. They get no receipts, so `trace` cannot end its search early,
+    // and reports them as `unknown`. At intervals of 8 hours, 20 rows span almost the whole week.
     let old_rows = 20;
     let rows_per_transaction = 1;
     sql.run(&insert_rows_sql(table, old_rows, rows_per_transaction, "'1'")).await;
@@ -173,7 +186,8 @@ async fn measure_trace(bench: &Bench, report: &mut Report, table: &str, drop_cre
         };
         median((0..bench.runs).map(run).collect())
     };
-    let full_scan_seconds = trace_seconds("00000000-0000-4000-8000-000000000000", "unknown", 1);
+    let nonexistent_id = "00000000-0000-4000-8000-000000000000";
+    let full_scan_seconds = trace_seconds(nonexistent_id, "unknown", 1);
     report.record(
         &format!("audit/trace/{table}/key"),
         trace_seconds("--key old", "unknown", old_rows as usize),

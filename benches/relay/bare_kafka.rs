@@ -42,7 +42,8 @@ pub(crate) fn run(arguments: &[String]) -> Value {
             usage_after_warm_up = Some(CpuUsage::of(std::process::id()));
         }
 
-        // The payload is padded to about 400 bytes, and has the time from which the consumer measures the latency.
+        // The consumer measures the latency from the time in the member `at`. `WRITE_TIME_FIELD` is that member's quoted name and
+        // colon. The 352 digits of `text` pad the payload to about 400 bytes.
         let payload = format!(
             "{{\"n\": {number}, {WRITE_TIME_FIELD}{}, \"text\": \"{number:0>352}\"}}",
             unix_micros_now()

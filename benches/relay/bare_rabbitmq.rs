@@ -108,6 +108,7 @@ async fn publish(channel: Arc<Channel>, row: u64, routes_by_id: bool) -> u64 {
     let body = format!("{{\"n\": {row}, \"text\": \"{row:0>352}\", \"price\": {row}.25}}");
 
     let options = BasicPublishOptions { mandatory: true, immediate: false };
+    // The exchange is a topic exchange if the routing keys contain IDs, and otherwise a direct one.
     let published = channel.basic_publish(
         exchange_name(routes_by_id).into(),
         key.into(),
@@ -127,15 +128,23 @@ struct RowScheduler {
     /// The next row to generate, which is also the number of rows so far.
     next_row: u64,
     confirmed_count: u64,
-    /// For each key, the number of its released but unconfirmed rows, and the rows that wait behind them.
-    lanes: Vec<(usize, VecDeque<u64>)>,
+    /// The lane of each key, indexed by the key.
+    lanes: Vec<Lane>,
     /// The rows that are released, but not yet sent.
     ready: VecDeque<u64>,
 }
 
+#[derive(Default)]
+struct Lane {
+    /// The number of the key's rows that are released, but not yet confirmed.
+    unconfirmed: usize,
+    /// The rows that are held back until earlier rows of the key are confirmed.
+    waiting: VecDeque<u64>,
+}
+
 impl RowScheduler {
     fn new(key_count: u64, max_unconfirmed_per_key: usize) -> Self {
-        let lanes = (0..key_count).map(|_| (0, VecDeque::new())).collect();
+        let lanes = (0..key_count).map(|_| Lane::default()).collect();
         Self {
             key_count,
             max_unconfirmed_per_key,
@@ -154,7 +163,7 @@ impl RowScheduler {
         {
             let row = self.next_row;
             self.next_row += 1;
-            let (unconfirmed, waiting) = &mut self.lanes[(row % self.key_count) as usize];
+            let Lane { unconfirmed, waiting } = &mut self.lanes[(row % self.key_count) as usize];
             if *unconfirmed < self.max_unconfirmed_per_key {
                 *unconfirmed += 1;
                 self.ready.push_back(row);
@@ -168,8 +177,9 @@ impl RowScheduler {
     /// Records the confirm of `row`, and releases the next waiting row of its key.
     fn on_confirmed(&mut self, row: u64) {
         self.confirmed_count += 1;
-        let (unconfirmed, waiting) = &mut self.lanes[(row % self.key_count) as usize];
+        let Lane { unconfirmed, waiting } = &mut self.lanes[(row % self.key_count) as usize];
         match waiting.pop_front() {
+            // The released row takes the place of the confirmed one, so the count stays the same.
             Some(next) => self.ready.push_back(next),
             None => *unconfirmed -= 1,
         }

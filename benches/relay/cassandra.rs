@@ -4,6 +4,16 @@
 //! A *bucket* holds one minute of an outbox partition's rows. A *group* is the name under which a relay stores its
 //! offsets, so a new group reads the same rows again. The *bare* reader, which is the backlog's reference, copies the rows
 //! to Kafka without a relay.
+//!
+//! A `Keyspace` is a new keyspace whose outbox has the topic `orders` with four partitions. The constructors of `OutboxRow` take
+//! the row's number and then its key's number.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Runs` collects results for each *build*: the current pgoutbox executable, and an older one if `BENCH_OLD` names it.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -30,7 +40,8 @@ const REPLICATION_FACTOR: i32 = 1;
 
 pub(crate) async fn run_selected(report: &mut Report) {
     if report.selects_any_in("cassandra/backlog") {
-        measure_backlog(report, "cassandra/backlog", &[]).await;
+        let no_headers = [];
+        measure_backlog(report, "cassandra/backlog", &no_headers).await;
     }
     if report.selects_any_in("cassandra/headers") {
         measure_backlog(
@@ -71,10 +82,11 @@ fn padded_row(n: u32, time: OffsetDateTime) -> OutboxRow {
     OutboxRow { value, ..OutboxRow::at(n, n % KEY_COUNT, time) }
 }
 
-/// Creates a topic and initializes a new group with the production timers. The first call also creates the outbox table.
+/// Creates a Kafka topic, and runs `pgoutbox init` for a new group. The first call also creates the outbox table.
 async fn init_new_group(keyspace: &Keyspace) -> (Settings, Topics) {
     let topics = Topics::new(&kafka_brokers(), "bench");
-    topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, &[]).await;
+    topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, /* topic_settings */ &[]).await;
+    // Restore the defaults of these three timers, which `keyspace.settings` shortens for the tests.
     let defaults = [
         ("sweeps", json!(["1m", "10m", "1h"])),
         ("poll_interval", json!("1s")),
@@ -97,7 +109,9 @@ async fn measure_backlog(
     headers: &[(&'static str, &'static str)],
 ) {
     let keyspace = Keyspace::create().await;
+    // The rows are a millisecond apart and span 500 s, so even the last one is in the past.
     let start = OffsetDateTime::now_utc() - Duration::from_secs(600);
+    // This call only serves to create the outbox table.
     init_new_group(&keyspace).await;
     let rows = || (0..ROWS).map(|n| padded_row(n, start + Duration::from_millis(n.into())));
     stream::iter(rows())
@@ -109,7 +123,7 @@ async fn measure_backlog(
 
     let mut bare_rates = Vec::new();
     let mut runs = Runs::empty();
-    // These settings only name an executable. Each round measures the current build, and the one in `BENCH_OLD` if that is set.
+    // `measure_each_build` passes each build's executable within a `Settings`. `drain` ignores the rest of these settings.
     let (build, _) = init_new_group(&keyspace).await;
     for round in 0..=RUNS {
         bare_rates.push(f64::from(ROWS) / time_bare_reader(&keyspace, &buckets).await);
@@ -147,13 +161,14 @@ async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
     [f64::from(ROWS) / seconds, memory as f64 / f64::from(1 << 20)]
 }
 
-/// Times several commands and the first delivery in a table full of tombstones. The group's stored offsets date from
-/// 1970, so all expired rows lie between them and the first live row.
+/// Times several commands and the first delivery in a table full of expired rows, which Cassandra reads as tombstones. The
+/// group `migrated` has stored offsets that date from 1970, so all expired rows lie between those and the first live row.
 async fn measure_expired_history(report: &mut Report) {
     let keyspace = Keyspace::create().await;
     let start = OffsetDateTime::now_utc() - Duration::from_secs(3600);
     let (settings, _topics) = init_new_group(&keyspace).await;
     let settings = settings.with("source.cassandra.group", "migrated");
+    // Each row has its own key. At intervals of 6 ms, the rows span 50 minutes of the past hour.
     let mut rows = Vec::from_iter(
         (0..ROWS).map(|n| OutboxRow::at(n, n, start + Duration::from_millis(6) * n)),
     );
@@ -194,7 +209,7 @@ async fn measure_expired_history(report: &mut Report) {
 /// them in prefetched pages and produces the same records as the relay, but neither merges partitions nor stores offsets.
 async fn time_bare_reader(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) -> f64 {
     let topics = Topics::new(&kafka_brokers(), "bare");
-    topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, &[]).await;
+    topics.create("orders", TOPIC_PARTITIONS, REPLICATION_FACTOR, /* topic_settings */ &[]).await;
     let producer: ThreadedProducer<DefaultProducerContext> = ClientConfig::new()
         .set("bootstrap.servers", topics.brokers())
         .set("enable.idempotence", "true")
@@ -247,10 +262,13 @@ async fn measure_paxos_writes(rate: u32) -> (f64, f64) {
 
     let before = paxos_write_count().await;
     let started_at = Instant::now();
-    let mut ticks = tokio::time::interval(Duration::from_millis(100));
-    for tick in 0..200 {
+    let bursts_per_second = 10;
+    let load_seconds = 20;
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / bursts_per_second);
+    for tick in 0..load_seconds * bursts_per_second {
         ticks.tick().await;
-        let rows = stream::iter(0..rate / 10)
+        // The row numbers only need to be unique, not consecutive.
+        let rows = stream::iter(0..rate / bursts_per_second)
             .map(|n| padded_row(tick * rate + n, OffsetDateTime::now_utc()));
         rows.for_each_concurrent(64, async |row| drop(keyspace.insert(row).await)).await;
     }
@@ -265,8 +283,9 @@ async fn measure_paxos_writes(rate: u32) -> (f64, f64) {
 /// Returns the seconds from connecting until two rows are delivered that have a day of empty buckets between them.
 async fn time_empty_day() -> f64 {
     let keyspace = Keyspace::create().await;
+    // This call only serves to create the outbox table.
     init_new_group(&keyspace).await;
-    // Rows 1 and 2 both have key 0, and are a day and a second old.
+    // Both rows have key 0. The last argument is the row's age in seconds: a day for row 1, and a second for row 2.
     keyspace.insert(OutboxRow::aged(1, 0, 86_400)).await;
     keyspace.insert(OutboxRow::aged(2, 0, 1)).await;
     let (settings, _) = init_new_group(&keyspace).await;

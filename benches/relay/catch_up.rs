@@ -1,11 +1,16 @@
-//! Measures a catch-up: the delivery of the events that an outage has parked under WAL pressure.
+//! Measures a catch-up: the delivery of the events that an outage has parked because the slot exceeded its WAL budget.
 //!
 //! Each result, such as `catch-up/rabbitmq/100keys`, is the rate of a catch-up. Its reference is the rate at which the
 //! relay delivers the same backlog from the WAL, with `wal_budget: off`. Both runs have the same live traffic, and both
-//! end by checking that no event was lost or overtaken.
+//! end by checking that no event was lost, and that each key stayed in order.
 //!
 //! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. If `BENCH_OLD` selects an older
 //! build to compare with, that build runs each catch-up too.
+//!
+//! An `OutageFixture` has a PostgreSQL server with an outbox, a sink, and the settings of a relay between them. Its method `write`
+//! commits a number of events over a number of keys, and then writes some bytes of unrelated WAL.
+//!
+//! `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -132,7 +137,8 @@ async fn run(
     let fixture = Box::pin(OutageFixture::new(Server::Newest, sink, source)).await;
     let mut link = SinkLink::start(&fixture.sink).await;
 
-    // Only a build with the feature `sabotage` shortens its waits. Any other build waits 30 s before it parks.
+    // `with_short_waits` makes the relay park held events after 1 s. That needs a build with the test feature `sabotage`. Any
+    // other build waits the usual 30 s.
     let mut settings =
         link.relay_settings(&fixture).with("monitor.interval", "1s").with_short_waits();
     if let Some(program) = program {
@@ -172,6 +178,7 @@ async fn use_empty_destination(sink: &mut OutageSink) {
         OutageSink::Rabbit(broker) => {
             let (virtual_host, server) = &mut **broker;
             *virtual_host = Rabbit::create_on(server.node(), "catchup");
+            // Declare the exchange and the queues to which the fixture's route leads.
             virtual_host.create_layout(QueueKind::Quorum);
         }
         OutageSink::Webhook(_) => *sink = OutageSink::webhook().await,
@@ -237,8 +244,8 @@ async fn measure_delivery(
         _ = wait_for_metric(relay, DELIVERED_METRIC, workload.backlog_events as f64) => {}
         () = write_live_traffic(fixture, workload, location) => {}
     }
-    // The sequence `number` numbers the events. This query shares the writer's connection, so its result includes a write
-    // that was still running.
+    // The fixture numbers its events with the SQL sequence `number`, so the last value is their count. The live writer may have
+    // been cancelled during an insert. This query uses the same connection, so it runs after that insert and counts it.
     let written_events = fixture.query_number("SELECT last_value FROM number").await;
     let finished_at = wait_for_metric(relay, DELIVERED_METRIC, written_events as f64).await;
 
@@ -306,6 +313,7 @@ impl Workload {
         let scaled_events = full_backlog_events * bench_rows / FULL_SIZE_BENCH_ROWS;
         let backlog_events = scaled_events.max(1).next_multiple_of(BACKLOG_EVENTS_PER_TRANSACTION);
 
+        // At ten transactions per second, these are 20 and 100 events/s. Five keys get less because of their limit of 250 events/s.
         let live_events_per_transaction = if keys == 5 { 2 } else { 10 };
         Self { keys, backlog_events, live_events_per_transaction }
     }
@@ -314,7 +322,8 @@ impl Workload {
 impl SinkLink {
     async fn start(sink: &OutageSink) -> Self {
         let sink_port = match sink {
-            // This listener advertises another port than the one on which it listens.
+            // The listener `Misadvertised` tells its clients to connect to another port, which is left free for a proxy. This is the
+            // port on which it really listens.
             OutageSink::Kafka(_, kafka) => port_of(&kafka.brokers_of(KafkaListener::Misadvertised)),
             OutageSink::Rabbit(broker) => {
                 let (virtual_host, _) = &**broker;

@@ -53,14 +53,17 @@ impl ChildProcess {
     }
 }
 
-/// Runs `subcommand` in this process, which is the child, and prints its result. Returns `None` if it is unknown.
+/// Runs `subcommand` in this process, which is the child, and prints its result. Returns `None` if there is no such
+/// subcommand.
 pub(crate) fn run(subcommand: &str, arguments: &[String]) -> Option<()> {
     let result = match subcommand {
+        // This reads Kafka topics, and measures the latency of their events.
         "consume" => consumer::run(arguments),
-        // This and `feed` send generated events to Kafka without a relay, as baselines.
+        // These two send generated events to Kafka without a relay, as baselines: `produce` for the benchmarks `steady/…`, and
+        // `feed` for `make compare`.
         "produce" => bare_kafka::run(arguments),
         "feed" => compare::producer::run(arguments),
-        // These two read from RabbitMQ and send to it.
+        // `receive` and `publish` are the RabbitMQ counterparts of `consume` and `produce`.
         "receive" => receiver::run(arguments),
         "publish" => bare_rabbitmq::run(arguments),
         // This is a typical handwritten outbox poller, with which the relay is compared.

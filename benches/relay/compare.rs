@@ -1,7 +1,8 @@
 //! Runs `make compare`, which measures several *contenders* one after another on the same servers: pgoutbox, Debezium,
 //! `pg_recvlogical` and a polling loop. It writes the results as Markdown tables and as a chart.
 //!
-//! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders, as in `pgoutbox,tuned`.
+//! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders, as in `pgoutbox,tuned`,
+//! where `tuned` is Debezium with settings for throughput and latency.
 //! PostgreSQL runs in its own network namespace, unless `BENCH_LOOPBACK` is set or the namespace cannot be created.
 
 #[path = "compare/contender.rs"]
@@ -10,6 +11,7 @@ mod contender;
 mod debezium;
 #[path = "compare/producer.rs"]
 pub(crate) mod producer;
+// This module is a proxy that makes the local Kafka broker appear distant or slow.
 #[path = "compare/link.rs"]
 pub(crate) mod link;
 // This module starts the servers that all contenders share.
@@ -40,11 +42,13 @@ pub(crate) async fn run_selected(report: &mut Report) {
     backlog::run_selected(&fixture, report, &mut results).await;
     crash::run_selected(&fixture, report, &mut results).await;
     bulk::run_selected(&fixture, report, &mut results).await;
-    // These scenarios run last, because they leave three more brokers running.
+    // The scenarios with a steady rate run last. Some of them start a cluster of three brokers, which keeps running and would
+    // disturb later measurements.
     steady::run_selected(&fixture, report, &mut results).await;
 
     let tables = format!("{}\n{}", fixture.describe(), results.tables());
     println!("{tables}");
+    // Add the medians to the general benchmark output, `target/bench.jsonl`.
     results.report(report);
     fs::write("target/compare.md", tables).unwrap();
     fs::write("target/compare.svg", plot::svg(&results)).unwrap();

@@ -3,6 +3,9 @@
 //!
 //! Events of the aggregate type `order` go to the healthy webhook, which is the sink `out`. Those of the type `ill` go to
 //! the destination that hangs.
+//!
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +24,8 @@ use crate::support::{
     Database, QueueKind, Rabbit, RabbitVersion, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-/// The kinds of hanging destination, each with its sink's default timeout in seconds. `path` is one URL path of the
-/// healthy webhook, and the others are separate sinks.
+/// The kinds of hanging destination, each with its sink's default timeout in seconds. In the case `path`, the healthy
+/// webhook itself hangs, but only for the URL path `/ill`. In the other cases, a second sink hangs.
 const HANGING_CASES: [(&str, f64); 5] =
     [("kafka", 18.0), ("rabbitmq", 30.0), ("nats", 5.0), ("http", 15.0), ("path", 15.0)];
 /// The number of events for the hanging destination, which is more than the default window holds.
@@ -81,7 +84,8 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
     };
     let address = |proxy: &Proxy| format!("127.0.0.1:{}", proxy.port());
 
-    // The server behind the proxy must outlive the `match`.
+    // Start the second sink's server behind a proxy, and build the configuration of that sink and of its route. The servers are
+    // declared here, because they stop when they are dropped.
     let rabbit;
     let nats;
     let other_webhook;
@@ -95,8 +99,9 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
         }
         "rabbitmq" => {
             rabbit = Rabbit::create(RabbitVersion::Newest, "hanging");
+            // Grant the relay's user all permissions in the new virtual host.
             rabbit.allow_everything();
-            rabbit.create_queue("q", QueueKind::Classic, json!({}));
+            rabbit.create_queue("q", QueueKind::Classic, /* arguments */ json!({}));
             let proxy = Proxy::start(port_of(&rabbit.relay_url())).await;
             let sink = json!({"rabbitmq": {"url": rabbit.relay_url_through(proxy.port())}});
             (proxy, sink, json!({"exchange": "", "routing_key": "q"}))
@@ -107,6 +112,7 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
             let sink = json!({"nats": {"servers": address(&proxy), "create_stream": {}}});
             (proxy, sink, json!({}))
         }
+        // This arm serves `http` and `path`. The case `path` uses only the route.
         _ => {
             other_webhook = WebhookServer::start(/* nginx_directives */ "").await;
             let proxy = Proxy::start(other_webhook.nginx.port).await;
@@ -115,6 +121,7 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
         }
     };
 
+    // The route has no condition, so it takes every event that is not an `order`.
     route["sink"] = if kind == "path" { "out" } else { "ill" }.into();
     deployment.settings = deployment
         .settings
@@ -127,13 +134,15 @@ async fn measure_hanging(kind: &str) -> [f64; 3] {
     let _relay = Relay::streaming(&deployment.settings).await;
     deployment.insert("ill", 100).await;
     deployment.database.wait_confirmed(deployment.database.wal_end().await).await;
+    // Make the destination hang. The proxy stops forwarding and, for the case `path`, the webhook stops answering `/ill`.
     proxy.freeze();
     deployment
         .healthy_webhook
         .respond_with(|request| if request.destination == "/ill" { HANG } else { 204 });
     deployment.insert("ill", BACKLOG_EVENTS).await;
 
-    // Time two events of one key, because the relay's lookahead can send the first past the full window, but not the second.
+    // The relay probes the destinations behind a full window, and can deliver one healthy event early as such a probe. A second
+    // event of the same key must wait for room in the window, so the initial delay is the time for both.
     let first = deployment.time_healthy_events(1).await + deployment.time_healthy_events(1).await;
     let began = Instant::now();
     let mut delays = Vec::new();
@@ -164,6 +173,7 @@ impl Deployment {
         let database = Database::create(Server::Newest, "degraded").await;
         database.create_outbox().await;
         let healthy = WebhookServer::start(/* nginx_directives */ "").await;
+        // Replace the sink `out` of these base settings with the webhook. The empty route sends every event to it.
         let settings = Settings::stdout(&database)
             .with("sinks.out", webhook_sink_config(healthy.nginx.port))
             .with("routes", json!([{}]));
@@ -171,7 +181,7 @@ impl Deployment {
         Self { database, healthy_webhook: healthy, settings }
     }
 
-    /// Commits `count` events. Single events all have the same key, and those of a larger transaction have one each.
+    /// Commits `count` events. If `count` is 1, the event always has the key `1`. Otherwise each event has its own random key.
     async fn insert(&self, aggregate_type: &str, count: usize) {
         let key = if count == 1 { "'1'" } else { "gen_random_uuid()" };
         let insert = format!(

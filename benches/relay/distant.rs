@@ -3,6 +3,10 @@
 //!
 //! [`Bench`] has the shared servers and the run counts. [`Runs`] has the results of the current build, and optionally
 //! those of an older one.
+//!
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one. `wait_for_metric` waits until a metric of the relay is at least the
+//! given value, and returns that moment.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -57,28 +61,31 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         return;
     }
 
-    // One of the broker's listeners advertises another port than its own, and the proxy listens on that port.
+    // The broker's listener `Misadvertised` advertises a port on which it does not listen. The proxy listens on the advertised
+    // port, so that clients keep using the proxy after they have fetched the metadata.
     let port = |address: String| -> u16 { address.rsplit_once(':').unwrap().1.parse().unwrap() };
     let broker_port = port(bench.kafka.brokers_of(KafkaListener::Misadvertised));
+    // A value that is sent on this channel sets the delays of the proxy's new connections.
     let link = link::start(port(bench.kafka.misadvertised_address()), broker_port).await;
 
     if report.selects_any_in("distant/old-rows") {
         link.send_replace(DISTANT);
-        old_rows(bench, report).await;
+        measure_old_rows(bench, report).await;
     }
     if report.selects_any_in("distant/slow-writes") {
         link.send_replace(SLOW_WRITES);
-        slow_writes(bench, report).await;
+        measure_slow_writes(bench, report).await;
     }
     if report.selects_any_in("distant/idle-topics") {
         link.send_replace(DISTANT);
-        idle_topics(bench, report).await;
+        measure_idle_topics(bench, report).await;
     }
 }
 
-/// Measures the backfill of rows that are three days old. Their records take their timestamps from `created_at`, and a
-/// broker may forget the producer of such old records, which restricts the sink's pipelining.
-async fn old_rows(bench: &Bench, report: &mut Report) {
+/// Measures the backfill of rows that are three days old. Their records take their timestamps from `created_at`. Kafka
+/// expires an idempotent producer's state by those timestamps, and could then no longer detect a lost batch. The sink
+/// therefore restricts pipelining for old records, and this benchmark shows the cost.
+async fn measure_old_rows(bench: &Bench, report: &mut Report) {
     let table = "old_rows";
     let sql = bench.database.sql();
     sql.run(&create_table_sql_with(table, SEQ_AND_XID_COLUMNS)).await;
@@ -86,7 +93,7 @@ async fn old_rows(bench: &Bench, report: &mut Report) {
         .await;
     let rows_per_transaction = 1000;
     sql.run(&insert_rows_sql(table, bench.rows, rows_per_transaction, PAYLOAD_SQL)).await;
-    // Otherwise the first run would set the hint bits.
+    // Set the rows' hint bits now, so that this work does not slow down the first run.
     sql.run(&format!("VACUUM ANALYZE {table}")).await;
     let settings = settings_for(bench, table);
 
@@ -126,7 +133,7 @@ async fn backfill_rate(bench: &Bench, settings: &Settings, partitions: i32) -> f
 }
 
 /// Measures light traffic to many partitions of a broker whose writes are slow.
-async fn slow_writes(bench: &Bench, report: &mut Report) {
+async fn measure_slow_writes(bench: &Bench, report: &mut Report) {
     let traffic = Traffic {
         topics: 1,
         active_topics: 1,
@@ -141,7 +148,7 @@ async fn slow_writes(bench: &Bench, report: &mut Report) {
 }
 
 /// Measures the traffic of ten active topics, first alone and then among 1,000 topics of which the others are idle.
-async fn idle_topics(bench: &Bench, report: &mut Report) {
+async fn measure_idle_topics(bench: &Bench, report: &mut Report) {
     let few = Traffic {
         topics: ACTIVE_TOPICS,
         active_topics: ACTIVE_TOPICS,
@@ -156,7 +163,7 @@ async fn idle_topics(bench: &Bench, report: &mut Report) {
     report_traffic(report, "distant/idle-topics/10", &runs, reference_p99);
     let reference = median(runs.current_build.iter().map(|run| run.p99_ms).collect());
 
-    // The sink must first notice that the other topics are idle.
+    // The warm-up is longer, so that the sink has noticed before the measurement that the other topics are idle.
     let warm_up_seconds = env_number("BENCH_IDLE_SECONDS", 70) + few.warm_up_seconds;
     let many = Traffic { topics: 1000, warm_up_seconds, ..few };
     let runs = measure_traffic(bench, "many_topics", many).await;
@@ -208,11 +215,13 @@ async fn run_traffic(
     let settings = initialize(bench, settings, topics, &slot, "skip");
     let active = topic_names(topics, 0..traffic.active_topics).join(",");
     let partitions = traffic.partitions.to_string();
-    // The consumer starts at the end of the topics. It reports separate latencies for each phase that is begun.
+    // This child process reads the topics from their end, and measures latencies. `begin_phase` makes it start new statistics,
+    // so that its last phase excludes the warm-up.
     let mut consumer =
         ChildProcess::start("consume", &[&bench.kafka.brokers(), &active, &partitions, "end"]);
     let mut relay = Relay::streaming(&settings).await;
 
+    // Send one event to every topic. `nullif` omits the number 0, so the aggregate types are `bench`, `bench1` and so on.
     let mut written = traffic.topics as u64;
     let one_event_per_topic = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
@@ -222,6 +231,7 @@ async fn run_traffic(
     bench.database.sql().run(&one_event_per_topic).await;
     wait_for_metric(&relay, DELIVERED_METRIC, written as f64).await;
 
+    // This writes the steady load for `seconds`, and returns the number of its events.
     let write = |seconds| {
         let events_per_transaction = 1;
         write_to_topics(
@@ -236,8 +246,9 @@ async fn run_traffic(
     written += write(traffic.warm_up_seconds).await;
     consumer.begin_phase();
     written += write(traffic.measured_seconds).await;
-    let backlog = written as f64 - relay.counter(DELIVERED_METRIC, &[]).await;
-    let producers = relay.metric("pgoutbox_kafka_producers", &[]).await.unwrap_or(1.0);
+    let backlog = written as f64 - relay.counter(DELIVERED_METRIC, /* labels */ &[]).await;
+    // A build that does not export this metric is counted as having one producer.
+    let producers = relay.metric("pgoutbox_kafka_producers", /* labels */ &[]).await.unwrap_or(1.0);
 
     // Wait for the backlog, because the percentile must include the slowest events.
     wait_for_metric(&relay, DELIVERED_METRIC, written as f64).await;

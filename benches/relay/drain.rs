@@ -4,6 +4,14 @@
 //! A [`Workload`] is a table of rows and a slot that precedes them. Each run reads its own copy of that slot.
 //! [`Bench`] has the shared servers and parameters. [`Runs`] has the results for each *build* of the relay: the current
 //! one and, if the variable `BENCH_OLD` names it, an older one.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::process::Stdio;
 use std::time::Instant;
@@ -60,26 +68,26 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Drains the workload alternately with `pg_recvlogical` and with the relay. `targets` has each sink's name in the report.
+/// Drains the workload alternately with `pg_recvlogical` and with the relay. `sinks` has each sink's name in the report.
 async fn compare_with_recvlogical(
     bench: &Bench,
     report: &mut Report,
     workload: &Workload,
     socket: Socket,
-    targets: &[(&str, SinkKind)],
+    sinks: &[(&str, SinkKind)],
 ) {
     let name = |kind: &str| format!("{kind}/{}", workload.rows_per_transaction);
-    let targets: Vec<_> = targets.iter().filter(|(kind, _)| report.selects(&name(kind))).collect();
-    if targets.is_empty() {
+    let sinks: Vec<_> = sinks.iter().filter(|(kind, _)| report.selects(&name(kind))).collect();
+    if sinks.is_empty() {
         return;
     }
 
     let mut reference = Runs::empty();
-    let mut runs: Vec<Runs<Run>> = targets.iter().map(|_| Runs::empty()).collect();
+    let mut runs: Vec<Runs<Run>> = sinks.iter().map(|_| Runs::empty()).collect();
     for _ in 0..bench.runs {
         reference.current_build.push(run_recvlogical(bench, workload, socket).await);
-        for (index, (_, target)) in targets.iter().enumerate() {
-            let settings = relay_settings(bench, workload, socket, *target);
+        for (index, (_, sink)) in sinks.iter().enumerate() {
+            let settings = relay_settings(bench, workload, socket, *sink);
             runs[index]
                 .measure_each_build(&settings, async |settings| {
                     run_relay(bench, workload, settings, RowSource::Slot).await
@@ -100,8 +108,8 @@ async fn compare_with_recvlogical(
         &reference,
         &["reader", "walsender"],
     );
-    for (index, (kind, target)) in targets.iter().enumerate() {
-        let cpu_labels: &[&str] = match target {
+    for (index, (kind, sink)) in sinks.iter().enumerate() {
+        let cpu_labels: &[&str] = match sink {
             SinkKind::Null => &["relay", "walsender"],
             SinkKind::Kafka => &["relay", "walsender", "broker"],
         };
@@ -136,12 +144,17 @@ pub(crate) fn report_rate_and_cpu(
     report.record_median(name, "rows/s", reference, runs, |run| run.rows_per_second);
     let millions = bench.rows as f64 / 1e6;
     for (index, label) in cpu_labels.iter().enumerate() {
-        let used = |run: &Run| {
+        let cpu_seconds_per_million_rows = |run: &Run| {
             let cpu_seconds =
                 [run.reader_cpu_seconds, run.server_cpu_seconds, run.broker_cpu_seconds];
             cpu_seconds[index] / millions
         };
-        report.record_absolute_median(&format!("{name}/cpu/{label}"), "s/million", runs, used);
+        report.record_absolute_median(
+            &format!("{name}/cpu/{label}"),
+            "s/million",
+            runs,
+            cpu_seconds_per_million_rows,
+        );
     }
 }
 
@@ -167,6 +180,7 @@ pub(crate) async fn run_recvlogical(bench: &Bench, workload: &Workload, socket: 
         .stdin(Stdio::null())
         .spawn()
         .unwrap();
+    // The slot's unique name identifies this `pg_recvlogical` among all processes.
     let reader = CpuMeter::for_processes_matching(format!("-S {slot}"));
     let status = tokio::task::spawn_blocking(move || child.wait().unwrap()).await.unwrap();
     let took = started_at.elapsed();
@@ -191,9 +205,12 @@ pub(crate) async fn run_relay(
     settings: &Settings,
     row_source: RowSource,
 ) -> Run {
+    // To stream, the relay gets a copy of the slot that precedes the rows. To backfill, it gets a new slot and `init --existing
+    // send`.
     let (slot, existing_rows_policy, server_process_pattern) = match row_source {
         RowSource::Slot => (copy_slot(bench, &workload.slot).await, "skip", "walsender".to_owned()),
         RowSource::Table => {
+            // Ordinary backends serve a backfill. Their process title is `postgres: ROLE DATABASE`.
             let server_process_pattern = format!("postgres: postgres {}", bench.database.name());
             (unique_name(), "send", server_process_pattern)
         }
@@ -204,6 +221,7 @@ pub(crate) async fn run_relay(
     assert!(output.status.success(), "{output:?}");
 
     let server = CpuMeter::for_processes_matching(server_process_pattern);
+    // `kafka.Kafka` is the main class of the broker's JVM.
     let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
     let mut relay = Relay::start(&settings);
     let rows = bench.rows as f64;
@@ -233,13 +251,13 @@ pub(crate) fn relay_settings(
     bench: &Bench,
     workload: &Workload,
     socket: Socket,
-    target: SinkKind,
+    sink: SinkKind,
 ) -> Settings {
     let settings = Settings::new(&bench.database, &Topics::new(&bench.kafka.brokers(), "bench"))
         .with("source.postgres.url", database_url(bench, socket))
         .with("source.postgres.publication", workload.publication.as_str())
         .with("source.postgres.tables", json!([{"table": format!("public.{}", workload.table)}]));
-    match target {
+    match sink {
         SinkKind::Kafka => bench
             .kafka_properties
             .iter()
@@ -255,6 +273,7 @@ fn database_url(bench: &Bench, socket: Socket) -> String {
         Socket::Tcp => url,
         Socket::Unix => {
             let directory = bench.postgres.socket_directory().display().to_string();
+            // A host that is a percent-encoded directory selects the Unix socket in that directory.
             url.replace("127.0.0.1", &directory.replace('/', "%2F"))
         }
     }

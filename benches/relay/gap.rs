@@ -2,6 +2,15 @@
 //! index on its order column. The reference is one sequential scan plus the delivery of the same rows from the slot.
 //!
 //! Each *build* is measured: the current one and, if the variable `BENCH_OLD` names it, an older one.
+//!
+//! The order column is the identity column `seq`, from `SEQ_AND_XID_COLUMNS`.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::time::Instant;
 
@@ -23,14 +32,16 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
 
     let sql = bench.database.sql();
-    // Together, these are three times `BENCH_ROWS`.
+    // The table has three times `bench.rows` rows: 2.9 times as many that are already processed, and 0.1 times as many in the
+    // gap.
     let old_rows = bench.rows * 29 / 10;
     let gap_rows = bench.rows / 10;
     sql.run(&create_table_sql_with(NAME, SEQ_AND_XID_COLUMNS)).await;
     sql.run(&insert_rows_sql(NAME, old_rows, ROWS_PER_TRANSACTION, PAYLOAD_SQL)).await;
     sql.run("CREATE PUBLICATION gap FOR TABLE gap WITH (publish = 'insert')").await;
     let name = NAME.to_owned();
-    // The settings need only the table and the publication, because each run creates its own slot.
+    // A `Workload` normally describes a backlog in a slot. `relay_settings` reads only its table and its publication, so the
+    // slot and the LSN are left empty. Each run creates its own slot.
     let workload = Workload {
         rows_per_transaction: ROWS_PER_TRANSACTION,
         table: name.clone(),
@@ -81,19 +92,23 @@ async fn run(bench: &Bench, settings: &Settings, gap_rows: u64, row_source: RowS
     sql.run(&format!("SELECT count(*) FROM gap WHERE seq > {last_old_seq}")).await;
     let scan_seconds = began.elapsed().as_secs_f64();
 
+    // Lose the slot. `pgoutbox recover` then prepares the backfill of the rows that the slot had not delivered.
     if row_source == RowSource::Table {
         drop_slot(bench, &slot).await;
         Relay::run_command_line(&settings, "pgoutbox recover");
     }
 
     let began = Instant::now();
+    // The second instance needs its own HTTP port. Either instance may become the active one, so their deliveries are added up.
     let instances =
         [settings.clone(), settings.clone().with_free_http_port()].map(|it| Relay::start(&it));
     wait_while_progressing("the gap to be delivered", async || {
         let mut delivered = 0.0;
         for instance in &instances {
-            delivered +=
-                instance.metric("pgoutbox_events_delivered_total", &[]).await.unwrap_or(0.0);
+            delivered += instance
+                .metric("pgoutbox_events_delivered_total", /* labels */ &[])
+                .await
+                .unwrap_or(0.0);
         }
         // The wait continues for as long as the value in `Err` keeps changing.
         if delivered >= gap_rows as f64 { Ok(()) } else { Err(delivered) }

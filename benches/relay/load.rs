@@ -61,6 +61,7 @@ impl Bench {
             ("autovacuum", "off"),
         ];
         let postgres = PrivatePostgres::start_in_namespace(namespace, server, &settings).await;
+        // The parking benchmarks need ACLs to deny writes to a topic. `production_jvm` selects JVM options for throughput.
         let options = KafkaOptions { acls: true, production_jvm: true, ..KafkaOptions::default() };
         let kafka = PrivateKafka::start(&options).await;
         let database = Database::create_on(&postgres.cluster(), "bench").await;
@@ -97,7 +98,8 @@ impl Bench {
         bench
     }
 
-    /// Creates `table` with a publication and a slot, and then writes [`Self::rows`] rows to it.
+    /// Creates `table` with a publication and a slot, and then writes [`Self::rows`] rows to it. `extra_columns` is empty, or
+    /// is the SQL for further columns with a leading comma.
     pub(crate) async fn write_backlog(
         &self,
         table: &str,
@@ -155,13 +157,15 @@ pub(crate) async fn create_publication_and_slot(sql: &Sql, table: &str, slot: &s
     sql.run(&format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await;
 }
 
-/// Returns the SQL that commits `rows` events with 10,000 keys. `payload` is an SQL expression of the row's number `n`.
+/// Returns the SQL that commits `rows` events, rounded down to whole transactions, and spreads them over 10,000 keys.
+/// `payload` is an SQL expression that can use the row's number `n`, which counts from 1.
 pub(crate) fn insert_rows_sql(
     table: &str,
     rows: u64,
     rows_per_transaction: u32,
     payload: &str,
 ) -> String {
+    let transactions = rows / u64::from(rows_per_transaction);
     format!(
         "DO $$ BEGIN
            FOR i IN 0..{} LOOP
@@ -171,7 +175,7 @@ pub(crate) fn insert_rows_sql(
              COMMIT;
            END LOOP;
          END $$",
-        rows / u64::from(rows_per_transaction) - 1
+        transactions - 1
     )
 }
 

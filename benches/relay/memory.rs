@@ -1,4 +1,11 @@
 //! Measures the relay's peak memory in two situations that fill its window: one huge transaction, and a hanging broker.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +17,8 @@ use crate::support::{Relay, Settings};
 
 pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if report.selects("memory/transaction") {
-        report_peak_memory(bench, report, "memory/transaction", "one_transaction", Duration::ZERO)
+        let broker_hang = Duration::ZERO;
+        report_peak_memory(bench, report, "memory/transaction", "one_transaction", broker_hang)
             .await;
     }
     if report.selects("memory/broker-stopped") {
@@ -28,7 +36,7 @@ async fn report_peak_memory(
     table: &str,
     broker_hang: Duration,
 ) {
-    // This also creates a publication and a slot with the table's name.
+    // Create a topic and the table, with a publication and a slot that have the table's name, and run `pgoutbox init`.
     let (_topics, settings) = set_up_outbox(bench, table).await;
     let mut runs = Runs::empty();
     let run =

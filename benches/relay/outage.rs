@@ -1,8 +1,12 @@
 //! Runs `make bench-outage`, which measures what a broker outage costs the database, and how fast delivery resumes.
 //! `BENCH_SECONDS` sets the length of the outage in `outage/wal/…`.
 //!
-//! Each scenario has its own servers, and ends by checking that no event was lost or overtaken. Its load comes from
+//! Each scenario has an `OutageFixture` with its own servers, whose JSON argument adds settings to `source.postgres`. At the end,
+//! `fixture.verify` waits for every event, checks each key's order, and returns the number of duplicates. The load comes from
 //! `fixture.write(events, keys, unrelated_wal_bytes)`, which commits the events and then writes other WAL.
+//!
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one.
 
 #[path = "outage/plot.rs"]
 mod plot;
@@ -88,6 +92,8 @@ pub(crate) async fn run_selected(report: &mut Report) {
 /// Runs an outage with 20 events and 2 MiB of unrelated WAL per second. `name` is the relay's sink, or `debezium`.
 /// Returns the retained WAL in MiB for each second, and the uninhibited and inhibited alerts in Alertmanager at the end.
 async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
+    // An outage of the default length has 12,000 events. They fit into the default window of 15,000, but overfill the
+    // webhook's.
     let (sink, window_events) = match name {
         "rabbitmq" => (OutageSink::rabbit().await, 15_000),
         "webhook" => (OutageSink::webhook().await, 500),
@@ -106,7 +112,9 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
         _ => (Some(Relay::streaming(&settings).await), None),
     };
     let keys = 1000;
-    fixture.write(20, keys, NO_UNRELATED_WAL).await;
+    let events_per_second = 20;
+    // Let some events be delivered before the outage begins.
+    fixture.write(events_per_second, keys, NO_UNRELATED_WAL).await;
     sleep(Duration::from_secs(10)).await;
 
     fixture.sink.stop().await;
@@ -114,9 +122,12 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
     let mut ticks = interval(Duration::from_millis(250));
     let mut samples = Vec::new();
     for second in 0..seconds {
-        for _ in 0..4 {
+        let ticks_per_second = 4;
+        for _ in 0..ticks_per_second {
             ticks.tick().await;
-            fixture.write(5, keys, MIB / 2).await;
+            fixture
+                .write(events_per_second / ticks_per_second, keys, 2 * MIB / ticks_per_second)
+                .await;
         }
         samples.push(fixture.query_number(RETAINED_WAL_BYTES_QUERY).await as f64 / MIB as f64);
         // The relay crashes and restarts halfway through the outage.
@@ -128,7 +139,8 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
         }
     }
 
-    // The alert `PgoutboxNothingDelivered` fires five minutes after the restart, just as a default outage ends.
+    // The alert `PgoutboxNothingDelivered` fires five minutes after the relay's restart, which is just when an outage of the
+    // default length ends. Wait a little longer, so that the result includes this alert.
     sleep(Duration::from_secs(15)).await;
     let alerts =
         [alertmanager.alert_names("active").await, alertmanager.alert_names("suppressed").await];
@@ -141,6 +153,7 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
 async fn start_debezium(fixture: &OutageFixture) -> KafkaConnect {
     let OutageSink::Kafka(topics, _) = &fixture.sink else { unreachable!() };
     let url = fixture.database.admin_url().parse::<tokio_postgres::Config>().unwrap();
+    // The fixture's slot and publication are named after its database.
     let name = fixture.database.name();
     let connector = json!({
         "name": name,
@@ -186,7 +199,9 @@ async fn disk_usage_without_unrelated_wal(wal_budget: &str) -> f64 {
     let ticks_in_two_minutes = 1200;
     for _ in 0..ticks_in_two_minutes {
         ticks.tick().await;
-        fixture.write(100, 10_000, NO_UNRELATED_WAL).await;
+        let events_per_tick = 100;
+        let keys = 10_000;
+        fixture.write(events_per_tick, keys, NO_UNRELATED_WAL).await;
     }
 
     let bytes = fixture
@@ -210,11 +225,15 @@ async fn time_parked_drain() -> f64 {
     let _relay = Relay::streaming(&fixture.settings).await;
 
     fixture.sink.stop().await;
-    // The relay parks only as much as a tenth of the outage's WAL, so each transaction needs enough unrelated WAL.
-    for _ in 0..1000 {
-        fixture.write(100, UNIQUE_KEYS, MIB * 5 / 4).await;
+    // The relay pauses parking if the parked events would take more than a tenth of the WAL written during the outage. So each
+    // transaction is followed by 1.25 MiB of unrelated WAL, which is enough for its events to be parked.
+    let unrelated_wal_bytes = MIB * 5 / 4;
+    let transactions = 1000;
+    let events_per_transaction = 100;
+    for _ in 0..transactions {
+        fixture.write(events_per_transaction, UNIQUE_KEYS, unrelated_wal_bytes).await;
     }
-    while fixture.parked_count().await < 100_000 {
+    while fixture.parked_count().await < transactions * events_per_transaction {
         sleep(Duration::from_secs(1)).await;
     }
 
@@ -224,7 +243,8 @@ async fn time_parked_drain() -> f64 {
     // `query_number` returns 0 if there is no row.
     while fixture.query_number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
         ticks.tick().await;
-        fixture.write(25, UNIQUE_KEYS, NO_UNRELATED_WAL).await;
+        let events_per_tick = 25;
+        fixture.write(events_per_tick, UNIQUE_KEYS, NO_UNRELATED_WAL).await;
     }
     let seconds = began.elapsed().as_secs_f64();
     fixture.verify().await;
@@ -247,7 +267,7 @@ async fn time_slot_recovery() -> f64 {
     let events = 1000;
     let keys = 100;
     fixture.write(events, keys, NO_UNRELATED_WAL).await;
-    fixture.write(0, 1, 32 * MIB).await;
+    fixture.write(/* events */ 0, /* keys */ 1, 32 * MIB).await;
     wait_until("parked events", async || (fixture.parked_count().await == events).then_some(()))
         .await;
 
@@ -262,7 +282,8 @@ async fn time_slot_recovery() -> f64 {
     fixture.verify().await;
     let seconds = began.elapsed().as_secs_f64();
 
-    // Only one instance may have recovered the slot, and neither may recreate a slot that was dropped.
+    // Check that exactly one instance has recovered the slot. Recovery applies only to an invalidated slot, so also drop the
+    // new slot, and check that neither instance recreates it.
     wait_until("the new slot", async || fixture.database.walsender().await).await;
     fixture.database.drop_slots().await;
     for relay in &mut relays {

@@ -3,6 +3,10 @@
 //!
 //! A *build* is an executable to measure: the current one, and an old one if `BENCH_OLD` names it. The fixture has an outbox
 //! and the topic `FAULTY_DESTINATION`, and revokes or restores the permission on request.
+//!
+//! `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one.
 
 use std::time::Instant;
 
@@ -33,6 +37,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
     let mut runs = Runs::empty();
     for _ in 0..bench.runs {
+        // These minimal settings only serve to pass each build's executable to `run`.
         runs.measure_each_build(&Settings::bare(&bench.database), async |build| {
             run(bench, build).await
         })
@@ -63,14 +68,17 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
         ParkingFixture::new(bench, &unique_name(), RejectingDestination::denied_topic(bench).await)
             .await;
     fixture.settings.program.clone_from(&build.program);
-    // By default, these are 150,000 events and 200,000 keys, which both fit into `parking.max_events`.
+    // With the default of a million rows, these are 150,000 events and 200,000 keys. Neither exceeds the relay's default limit
+    // of 200,000 parked events.
     let events = bench.rows * 15 / 100;
     let keys = bench.rows / 5;
     let mut relay = Relay::streaming(&fixture.settings).await;
     let pid = relay.pid();
+    // This divides the relay's total CPU time so far by `events`. The difference of two readings is a step's cost per event.
     let cpu_micros_per_event = || usage::cpu_seconds(pid).unwrap() * 1e6 / events as f64;
 
-    // Deliver the events directly. Every transaction has the same keys.
+    // Deliver the events directly. The key is the SQL column `generate_series`, which numbers the rows of a transaction, so
+    // every transaction has the same 100 keys.
     let recurring_key = "generate_series";
     let cpu_at_start = cpu_micros_per_event();
     write(&fixture, events, recurring_key).await;
@@ -82,6 +90,7 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     assert_eq!(fixture.parked_count().await, events as f64);
     fixture.stop_rejecting().await;
     fixture.retry_all_parked();
+    // This returns the number of events that are still parked when the wait ends, and that moment.
     let wait_for_parked_at_most = async |relay: &mut Relay, max_events: u64| {
         let status = relay
             .wait_status("the drain", |status| {
@@ -102,7 +111,9 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
     // Park one event for each key, in a new process so that the earlier steps do not affect its peak memory.
     fixture.start_rejecting().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
-    write(&fixture, keys, &format!("i * {EVENTS_PER_TRANSACTION} + generate_series")).await;
+    // `i` is the transaction's number, so no key occurs twice.
+    let unique_key = format!("i * {EVENTS_PER_TRANSACTION} + generate_series");
+    write(&fixture, keys, &unique_key).await;
     relay.wait_status("all keys", |it| it["parked"]["keys"] == keys).await;
     let memory = peak_memory_mib(&relay);
     relay.terminate().await;

@@ -5,6 +5,12 @@
 //! broker rejects some events, and the drain of the parked events. `BENCH_FAULT_SECONDS` is how long the fault lasts.
 //!
 //! A [`ParkingFixture`] has the outbox, the relay's settings, and a destination that can be made to reject events.
+//!
+//! The rejected events go to the topic or queue `FAULTY_DESTINATION`, and the others to `HEALTHY_DESTINATION`. A consumer in a
+//! child process reads the healthy destination, and keeps separate latency statistics for each phase.
+//!
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -29,7 +35,8 @@ const BASELINE_PHASE: usize = 1;
 const FAULT_PHASE: usize = 2;
 const DRAIN_PHASE: usize = 3;
 
-/// A third of this load is rejected. That is 150,000 events in ten minutes, which all fit into the store.
+/// A third of this load is rejected. Even a fault of ten minutes then parks only 150,000 events, which is below the relay's
+/// default limit of 200,000.
 const THIRD_REJECTED: Load = Load { events_per_second: 750, rejectable_one_in: 3, keys: 10_000 };
 /// A tenth of this load is rejected. It has so many keys that hardly any event waits behind a rejected one.
 const TENTH_REJECTED: Load =
@@ -40,7 +47,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         return;
     }
 
-    // Vacuuming the table of parked events is part of the cost of parking. The full-page writes after a checkpoint are not.
+    // Enable autovacuum, because vacuuming the table of parked events is part of the cost of parking. Disable full-page writes,
+    // because they would make a phase's WAL volume depend on when a checkpoint happens.
     bench.database.sql().alter_system("autovacuum", "on").await;
     bench.database.sql().alter_system("full_page_writes", "off").await;
     if report.selects("parking/kafka") {
@@ -53,7 +61,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         compare_with_baseline(report, "parking/kafka", fixture, THIRD_REJECTED).await;
     }
     if report.selects("parking/rabbitmq") {
-        let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
+        let node = PrivateRabbit::start(RabbitVersion::Newest, /* settings */ &[]).await;
         let destination =
             RejectingDestination::full_queue(Rabbit::create_on(node.node(), "parking"));
         let fixture = ParkingFixture::new(bench, "parking_rabbitmq", destination).await;
@@ -107,7 +115,8 @@ async fn compare_with_baseline(
 
     let fault_seconds = env_number("BENCH_FAULT_SECONDS", DEFAULT_PHASE_SECONDS);
     let baseline_seconds = fault_seconds.min(DEFAULT_PHASE_SECONDS);
-    // The baseline reconfigures the broker without an effect, because the commands that start the fault load the machine too.
+    // The command that starts the fault, such as `kafka-acls`, loads the machine itself. For a fair comparison, the baseline
+    // runs a similar command that changes nothing.
     let baseline = measure_phase(
         &fixture,
         &relay,
@@ -165,9 +174,10 @@ async fn compare_with_baseline(
         Some(phase_statistic(BASELINE_PHASE, "p99")),
     );
     record("drained/memory", "MiB", memory, None);
+    // `repeated` is the number of duplicates that the consumer has received.
     record("repeated", "events", json_number(&statistics, "repeated"), None);
 
-    // The scenario with a size limit has only one topic, which is already verified.
+    // Verify the faulty destination too. `parking/tenth/size` has none: its oversized events go to the healthy topic.
     if !name.ends_with("size") {
         fixture
             .verify_delivery(FAULTY_DESTINATION, fixture.start_consumer(FAULTY_DESTINATION))
@@ -201,7 +211,7 @@ async fn measure_phase(
     let track_max_lag = async {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let current_lag = relay.metric("pgoutbox_slot_lag_seconds", &[]).await;
+            let current_lag = relay.metric("pgoutbox_slot_lag_seconds", /* labels */ &[]).await;
             lag = lag.max(current_lag.unwrap_or_default());
         }
     };
@@ -238,6 +248,7 @@ pub(crate) async fn drain_parked(
     let drain = async {
         fixture.stop_rejecting().await;
         let started_at = Instant::now();
+        // In the relay's status, `events` counts the parked events, and `waiting` counts those that are held in memory.
         let is_empty =
             |status: &Value| status["parked"]["events"] == 0 && status["parked"]["waiting"] == 0;
         relay.wait_status("an end of the parking", is_empty).await;

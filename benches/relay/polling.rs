@@ -1,6 +1,15 @@
 //! Measures the latency, CPU usage and WAL volume of the relay's polling modes and of its WAL mode, under load and while
 //! idle. These are the benchmarks `polling/…`. The reference is *the loop*, a typical handwritten poller that selects,
 //! sends and marks rows.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +56,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if !report.selects_any_in("polling/") {
         return;
     }
-    // Marking a row leaves a dead row version behind.
+    // Enable autovacuum, which the shared server runs without, because marking a row leaves a dead row version behind.
     bench.database.sql().alter_system("autovacuum", "on").await;
     let busy_seconds = env_number("BENCH_SECONDS", MEASURED_SECONDS);
     if report.selects_any_in("polling/busy") {
@@ -69,6 +78,7 @@ async fn compare_with_loop(
     rate: u64,
     seconds: u64,
 ) {
+    // The prefix is `busy` or `idle`.
     let table_prefix = name.rsplit('/').next().unwrap();
     let loop_fixture =
         create_fixture(bench, &format!("{table_prefix}_loop"), STATUS_COLUMN, "loop").await;
@@ -128,10 +138,12 @@ async fn create_fixture(bench: &Bench, table: &str, columns: &str, method: &str)
     let topics = Topics::new(&bench.kafka.brokers(), "polling");
     create_topic(&topics, "bench").await;
     let sql = bench.database.sql();
+    // The relay and the loop log in with a role that is named after the database.
     let role = bench.database.name();
     sql.run(&create_table_sql_with(table, columns)).await;
     sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
 
+    // `mode: table` means polling. The table's columns determine which of the two polling methods the relay uses.
     let settings = Settings::new(&bench.database, &topics)
         .with("source.postgres.slot", table)
         .with("source.postgres.publication", table)
@@ -177,14 +189,15 @@ async fn run(
 
     // The consumer reports the latencies of each phase separately, so a new phase excludes the warm-up.
     consumer.begin_phase();
-    // Only the sender uses this role, so these process titles match only its backends. The database has the same name.
+    // A backend's process title is `postgres: ROLE DATABASE`, and a walsender's is `postgres: walsender ROLE`. The sender's
+    // role is named after the database, and nothing else uses that role.
     let server = CpuMeter::for_processes_matching(format!("postgres: {role} {role}"));
     let walsender = CpuMeter::for_processes_matching(format!("postgres: walsender {role}"));
     let before = CpuUsage::of(sender.pid());
-    let wal = total_wal_bytes(bench).await;
+    let wal_before = total_wal_bytes(bench).await;
     let started_at = Instant::now();
     let written = match rate {
-        0 => {
+        IDLE_EVENTS_PER_SECOND => {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             0
         }
@@ -196,7 +209,7 @@ async fn run(
     let percent_per_cpu_second = 100.0 / started_at.elapsed().as_secs_f64();
     let used = CpuUsage::of(sender.pid()).since(&before);
     let server = server.finish() + walsender.finish();
-    let wal = total_wal_bytes(bench).await - wal;
+    let wal = total_wal_bytes(bench).await - wal_before;
     sender.stop().await;
     let latencies = last_phase(&consumer.finish().await);
     assert_eq!(latencies["count"], written, "the consumer has other events");

@@ -1,5 +1,13 @@
 //! Measures how much one large transaction delays live events, for each *contender*, a program in `make compare`. A run
 //! takes about a minute, so it is not repeated.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number of
+//!   runs.
+//! - A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
+//! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
 
 use std::cell::Cell;
 
@@ -20,7 +28,8 @@ const LIVE_EVENTS_PER_TRANSACTION: u64 = 1;
 
 pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &mut Results) {
     let rows = env_number("BENCH_BULK_ROWS", 5_000_000);
-    // The transaction first updates unrelated rows, and then inserts events.
+    // The large transaction first updates `unrelated_rows` rows of a table that is not an outbox, and then inserts `events`
+    // events.
     for (name, title, (unrelated_rows, events)) in [
         ("bulk/unrelated", "Bulk job", (rows, 0)),
         ("bulk/last", "Bulk job that ends with an event", (rows, 1)),
@@ -32,6 +41,7 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
         let takes_part = |contender: &Contender| match contender {
             // `StreamsLargeTransactions` is pgoutbox with `large_transactions: stream`.
             Contender::Pgoutbox | Contender::StreamsLargeTransactions => true,
+            // Debezium is measured only with its tuned settings, and only if the large transaction has no events.
             Contender::Debezium(Tuning::Tuned) => events == 0,
             _ => false,
         };
@@ -54,6 +64,7 @@ async fn run(
     sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {unrelated_rows}) AS n")).await;
     // The job names the empty table, the slot and the topic that the contender uses.
     let job = create_live_job(fixture, contender, LOCAL_KAFKA).await;
+    // This child process reads the topic from its beginning, and measures the latency of each live event.
     let mut consumer = ChildProcess::start(
         "consume",
         &[job.topics.brokers(), &job.topic(), &job.partitions.to_string(), "beginning"],
@@ -78,6 +89,7 @@ async fn run(
 
     // The consumer reports its latencies per phase, so a new phase excludes the warm-up.
     consumer.begin_phase();
+    // Exclude the warm-up from the peak memory too. The returned CPU time is not needed.
     usage::reset_peak_memory_and_read_cpu(running.pid());
     let walsender = CpuMeter::for_processes_matching(contender.server_process_pattern(fixture));
     let has_committed = Cell::new(false);
@@ -90,7 +102,8 @@ async fn run(
         has_committed.set(true);
     };
     let live = async {
-        // The last period of live traffic begins after the commit.
+        // Keep writing until a whole period of two seconds has followed the commit, so that some events wait behind the
+        // transaction.
         loop {
             let is_last = has_committed.get();
             written += write_for_seconds(2).await;
@@ -102,13 +115,14 @@ async fn run(
     tokio::join!(bulk, live);
     fixture.wait_for_records(&job, written + events).await;
 
-    let walsender = walsender.finish();
+    let walsender_cpu_seconds = walsender.finish();
     let memory = usage::peak_memory(running.pid());
     let spilled = format!(
         "SELECT spill_bytes FROM pg_stat_replication_slots WHERE slot_name = '{}'",
         job.slot
     );
     let spilled: f64 = sql.value(&spilled).await.unwrap().parse().unwrap();
+    // The consumer's statistics call the maximum latency `most`.
     let max_latency_ms = json_number(&last_phase(&consumer.finish().await), "most");
     let delay = max_latency_ms / 1000.0;
 
@@ -120,7 +134,7 @@ async fn run(
     vec![
         ("delay", "Worst delay, s", Some(delay)),
         ("spilled", "Spilled, MiB", Some(spilled / MIB)),
-        ("server", "Walsender CPU, s", Some(walsender)),
+        ("server", "Walsender CPU, s", Some(walsender_cpu_seconds)),
         ("memory", "Peak memory, MiB", Some(memory / MIB)),
     ]
 }

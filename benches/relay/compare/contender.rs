@@ -1,5 +1,8 @@
 //! Defines the *contenders*, which are the programs that `make compare` measures, and starts and stops them for its
 //! scenarios. A [`Job`] names the table, slot and topics of one run.
+//!
+//! `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number
+//! of runs.
 
 use serde_json::json;
 
@@ -19,8 +22,9 @@ pub(super) enum Contender {
     SmallWindow,
     /// pgoutbox with `large_transactions: stream`.
     StreamsLargeTransactions,
-    /// The build that `BENCH_OLD` names.
+    /// The older pgoutbox executable that the variable `BENCH_OLD` names.
     OldBuild,
+    /// Debezium, with either its default settings or settings for throughput and latency.
     Debezium(Tuning),
     /// A typical handwritten loop that selects, sends and marks rows.
     PollingLoop,
@@ -69,8 +73,8 @@ impl Contender {
         chosen.map(|(contender, ..)| contender)
     }
 
-    /// Returns the selected contenders in their order for repetition number `round`. Each round starts with another one,
-    /// because a run's cost depends on its position.
+    /// Returns the selected contenders in their order for repetition number `round`. Each round starts with a different
+    /// contender, because a contender's results depend on whether it runs early or late in a round.
     pub(super) fn ordered_for_round(round: usize) -> impl Iterator<Item = Self> {
         let mut order: Vec<_> = Self::selected().collect();
         let first = round % order.len();
@@ -107,11 +111,12 @@ impl Contender {
 
     /// Returns a substring of the command lines of the PostgreSQL processes that serve this contender.
     pub(super) fn server_process_pattern(self, fixture: &Fixture) -> String {
-        // A backend's title has its role and its database, and the relay's role is named after the database.
-        let role = fixture.bench.database.name();
+        // A backend's process title is `postgres: [walsender] ROLE DATABASE`. The polling loop logs in with a role that is named
+        // after the database, and the other contenders log in as `postgres`.
+        let database = fixture.bench.database.name();
         match self {
-            Self::PollingLoop => format!("postgres: {role} {role}"),
-            _ => format!("postgres: walsender postgres {role}"),
+            Self::PollingLoop => format!("postgres: {database} {database}"),
+            _ => format!("postgres: walsender postgres {database}"),
         }
     }
 
@@ -138,6 +143,7 @@ impl Contender {
             Self::Debezium(tuning) => {
                 let worker = fixture.worker(tuning);
                 worker.create_connector(&tuning.connector_config(&fixture.bench, job)).await;
+                // The connector is named after the job's slot.
                 Running::Connector(worker, job.slot.clone())
             }
             Self::PollingLoop => {

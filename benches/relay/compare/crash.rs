@@ -3,6 +3,9 @@
 //!
 //! A scenario is given by its name and title, and a measurement by its name, column title and value. The contender
 //! `OldBuild` is the pgoutbox binary that `BENCH_OLD` names.
+//!
+//! `Fixture` has the shared servers. `create_live_job` returns a job with an empty table, and `run_inserts_at_rate` returns the
+//! number of events that it has written.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -64,8 +67,9 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
     }
 }
 
-/// Returns the SQL that inserts `rows` events, each with its ID in its payload. Nothing else would identify an event: the
-/// polling loop sends no ID header, and concurrent writers can share a key and a timestamp.
+/// Returns the SQL that inserts `rows` events with random keys. Each payload contains the event's ID, so that
+/// [`count_duplicates`] can tell events apart. It cannot use the ID header, because the contender that is a handwritten
+/// polling loop sends none. Nor can it use the key and the timestamp, which two events can share.
 fn insert_sql(table: &str, rows: u64) -> String {
     format!(
         "INSERT INTO {table} SELECT id, 'bench', (random() * 10000)::int::text, 'Happened', {PAYLOAD_SQL} || jsonb_build_object('id', id)
@@ -76,17 +80,23 @@ fn insert_sql(table: &str, rows: u64) -> String {
 /// Kills the relay 20 times under load, each 0.2 to 1.5 s after its start, and counts the duplicates.
 async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measurements {
     let kills = async {
-        for kill in 0..20 {
+        let kill_count = 20;
+        let shortest_lifetime_ms = 200;
+        let longest_lifetime_ms = 1500;
+        for kill in 0..kill_count {
             let Running::Relay(mut relay) = contender.start(fixture, job).await else {
                 unreachable!()
             };
-            // Multiplying by 7 shuffles the 20 evenly spaced lifetimes.
-            let lifetime_rank = kill * 7 % 20;
-            let lifetime = Duration::from_millis(200 + lifetime_rank * 1300 / 19);
+            // The lifetimes are evenly spaced. Since 7 and 20 are coprime, this visits each of them once, in a shuffled order.
+            let lifetime_rank = kill * 7 % kill_count;
+            let extra_ms =
+                lifetime_rank * (longest_lifetime_ms - shortest_lifetime_ms) / (kill_count - 1);
+            let lifetime = Duration::from_millis(shortest_lifetime_ms + extra_ms);
             tokio::time::sleep(lifetime).await;
             relay.kill();
         }
     };
+    // This load has 54,000 events, and outlasts the lifetimes, which add up to 17 s.
     let events_per_second = 3000;
     let rows_per_transaction = 5;
     let seconds = 18;
@@ -95,7 +105,7 @@ async fn crash_loop(fixture: &Fixture, contender: Contender, job: &Job) -> Measu
         events_per_second,
         rows_per_transaction,
         seconds,
-        |_| insert_sql(&job.table, rows_per_transaction),
+        |_writer_index| insert_sql(&job.table, rows_per_transaction),
     );
     let (written, ()) = tokio::join!(load, kills);
 
@@ -136,10 +146,13 @@ async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job
     };
     let events_per_second = 1000;
     let rows_per_transaction = 1;
-    let load =
-        run_inserts_at_rate(bench, events_per_second, rows_per_transaction, LOAD_SECONDS, |_| {
-            insert_sql(table, rows_per_transaction)
-        });
+    let load = run_inserts_at_rate(
+        bench,
+        events_per_second,
+        rows_per_transaction,
+        LOAD_SECONDS,
+        |_writer_index| insert_sql(table, rows_per_transaction),
+    );
     let (written, ()) = tokio::join!(load, kill);
 
     match &mut process {
@@ -157,6 +170,7 @@ async fn start_and_crash_once(fixture: &Fixture, contender: Contender, job: &Job
             "Time to the first event, ms",
             Some((first_delivery_at - started_at).as_secs_f64() * 1000.0),
         ),
+        // Only the events before the kill can be duplicated: 6.5 s at 1,000 events/s.
         ("duplicates", "Duplicates of 6,500 events", Some(duplicates as f64)),
     ]
 }

@@ -1,5 +1,7 @@
 //! Configures Debezium's Kafka Connect worker and its connector for `make compare`. A [`Job`] names the table, slot and
 //! topics of one run.
+//!
+//! `Bench` has the PostgreSQL server and the Kafka broker that all compared programs use.
 
 use serde_json::{Value, json};
 
@@ -46,6 +48,7 @@ impl Tuning {
             "topic.prefix": job.slot,
             "plugin.name": "pgoutput",
             "slot.name": job.slot,
+            // The publication is named after the table.
             "publication.name": job.table,
             "publication.autocreate.mode": "disabled",
             "table.include.list": format!("public.{}", job.table),
@@ -54,6 +57,7 @@ impl Tuning {
             "transforms": "outbox",
             "transforms.outbox.type": "io.debezium.transforms.outbox.EventRouter",
             "transforms.outbox.route.by.field": "aggregate_type",
+            // `name` prepends the run's topic prefix, and Debezium replaces the placeholder with the aggregate type.
             "transforms.outbox.route.topic.replacement": job.topics.name("${routedByValue}"),
             "transforms.outbox.table.field.event.key": "aggregate_id",
             "transforms.outbox.table.fields.additional.placement": "event_type:header:eventType",

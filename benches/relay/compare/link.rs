@@ -38,6 +38,7 @@ impl Link {
         }
     }
 
+    /// Returns a link whose only delay is that of a broker that writes to object storage.
     pub(crate) const fn with_concurrent_writes(concurrent_write: Duration) -> Self {
         Self { concurrent_write, ..Self::from_round_trip_and_replication_ms(0, 0) }
     }
@@ -77,7 +78,9 @@ async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Lin
 
             let arrival = Instant::now() + link.round_trip / 2;
             let api_key = &request[LENGTH_BYTES..LENGTH_BYTES + PRODUCE_API_KEY.len()];
-            // No request is due before the previous one.
+            // `due` still holds the time at which the previous request is forwarded, and `max` keeps this request behind it. A
+            // concurrent write counts from the request's own arrival, so those delays overlap. The wait for the replicas begins only
+            // after the previous request, so those delays add up.
             due = if api_key == PRODUCE_API_KEY {
                 due.max(arrival + link.concurrent_write) + link.replication
             } else {

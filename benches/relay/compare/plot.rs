@@ -24,6 +24,7 @@ const CHARTS: [(&str, &str, &[&str]); 4] = [
     ("Worst delay beside a bulk job, in seconds", "bulk/unrelated", &["delay"]),
     ("Latency from commit to consumer, p99 in ms", "steady", &["p99"]),
     ("Backlog throughput, thousand rows per second", "backlog", &["rate"]),
+    // The three segments are the CPU usage of the compared program, of Kafka and of PostgreSQL.
     ("CPU at a constant rate, % of a core", "steady", &["relay", "broker", "server"]),
 ];
 
@@ -32,6 +33,7 @@ pub(super) fn svg(results: &Results) -> String {
     let mut y = TOP_MARGIN;
     for (title, prefix, measurements) in CHARTS {
         let total = |row: &Row| measurements.iter().filter_map(|it| row.median(it)).sum::<f64>();
+        // Each group has the rows of one scenario, so its first row supplies the scenario's name and title.
         let groups =
             || results.scenarios().filter(|rows| rows[0].scenario_name.starts_with(prefix));
         // The charts show pgoutbox with its defaults and with `large_transactions: stream`, and a tuned Debezium.
@@ -43,6 +45,7 @@ pub(super) fn svg(results: &Results) -> String {
                     | Contender::Debezium(Tuning::Tuned)
             )
         };
+        // The longest bar sets the scale. The minimum of 1 avoids a division by zero.
         let largest_total = groups().flatten().filter(is_shown).map(total).fold(1.0, f64::max);
         let pixels_per_unit = MAX_BAR_WIDTH / largest_total;
 

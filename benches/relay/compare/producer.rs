@@ -25,7 +25,8 @@ const KEY_STRIDE: u64 = 7919;
 
 /// Starts a child with this many `producers` for the topic of one run. It sends nothing until [`request_events`].
 pub(super) fn start(job: &Job, producers: usize) -> ChildProcess {
-    // With a linger of 15 ms, the latency at a constant rate is about that of tuned Debezium.
+    // A run that delivers a backlog measures throughput, so it lingers longer to form large batches. At a constant rate, 15 ms
+    // gives about the same latency as the tuned Debezium with which this producer is compared.
     let linger_ms = if job.is_backlog { "50" } else { "15" };
     ChildProcess::start(
         "feed",
@@ -74,6 +75,7 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         let started_at = Instant::now();
         let text = "0".repeat(usize::try_from(bytes).unwrap() - PAYLOAD_OVERHEAD_BYTES);
         for number in 0..count {
+            // All events of a burst are due at the same time as its first event.
             let first_of_burst = number / events_per_burst * events_per_burst;
             let due = started_at + Duration::from_micros(first_of_burst * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -105,5 +107,6 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     for producer in &producers {
         producer.flush(Duration::from_secs(60)).unwrap();
     }
+    // Every child process prints a JSON result, but this one has nothing to report.
     Value::Null
 }

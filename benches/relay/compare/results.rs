@@ -88,12 +88,13 @@ impl Results {
         text
     }
 
-    /// Writes every median, with pgoutbox's as the reference.
+    /// Adds every median to `report`, the output that all benchmarks share. Each is compared with pgoutbox's median for the
+    /// same scenario and measurement.
     pub(super) fn report(&self, report: &mut Report) {
         for rows in self.scenarios() {
             let pgoutbox_row = rows.iter().find(|row| row.contender == Contender::Pgoutbox);
             for row in rows {
-                // A column's title includes its unit.
+                // The column's title, such as "Peak memory, MiB", is reported as the unit, because it includes the unit.
                 for (name, unit) in row.column_labels() {
                     let Some(value) = row.median(name) else { continue };
                     let full_name =
@@ -135,7 +136,8 @@ impl Row {
         let Some(median) = self.median(name) else { return String::new() };
         let minimum = self.values(name).into_iter().reduce(f64::min).unwrap();
         let maximum = self.values(name).into_iter().reduce(f64::max).unwrap();
-        let digits = if median < DECIMAL_PLACE_THRESHOLD && name != "duplicates" { 1 } else { 0 };
+        let is_count = name == "duplicates";
+        let digits = if median < DECIMAL_PLACE_THRESHOLD && !is_count { 1 } else { 0 };
         format!("{median:.digits$} ({minimum:.digits$}–{maximum:.digits$})")
     }
 }

@@ -69,6 +69,7 @@ pub(super) struct Job {
     /// The name of the outbox table, and of its publication.
     pub(super) table: String,
     pub(super) slot: String,
+    /// Creates and names this run's topics. A topic's name is a unique prefix, followed by an aggregate type.
     pub(super) topics: Topics,
     /// The full name of the topic for each aggregate type: `bench`, `bench1` and so on.
     pub(super) topic_names: Vec<String>,
@@ -111,6 +112,7 @@ impl Fixture {
         };
         println!("# PostgreSQL is {network}");
 
+        // The scenarios write their own backlogs, so they do not need those that `Bench` can prepare.
         let writes_backlogs = false;
         let bench = Bench {
             rows: env_number("BENCH_ROWS", 300_000),
@@ -118,8 +120,8 @@ impl Fixture {
         };
         let database = SocketAddr::new(database_host, bench.database.cluster().port());
 
-        // One of the broker's listeners advertises another port than its own. The proxy listens on that port, so that clients
-        // keep using it after they have fetched the metadata.
+        // The broker's listener `Misadvertised` advertises a port on which it does not listen. The delaying proxy listens on the
+        // advertised port, so that clients keep using the proxy after they have fetched the metadata.
         let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
         let target = port(bench.kafka.brokers_of(KafkaListener::Misadvertised));
         let link = link::start(port(bench.kafka.misadvertised_address()), target).await;
@@ -144,6 +146,7 @@ impl Fixture {
     /// Creates an outbox table for the contender that polls for rows whose `processed_at` is NULL.
     pub(super) async fn create_polled_table(&self, table: &str) {
         let sql = self.bench.database.sql();
+        // That contender logs in with a role that is named after the database.
         let role = self.bench.database.name();
         sql.run(&create_table_sql_with(table, STATUS_COLUMN)).await;
         sql.run(&format!("CREATE INDEX ON {table} (created_at) WHERE processed_at IS NULL")).await;
@@ -166,6 +169,7 @@ impl Fixture {
         };
 
         let topics = Topics::new(&kafka.brokers(), "compare");
+        // Create `bench1`, `bench2` and so on in bulk, and then `bench`.
         let mut topic_names =
             Vec::from_iter((1..topic_count).map(|it| topics.name(&format!("bench{it}"))));
         for names in topic_names.chunks(TOPICS_PER_CREATE_REQUEST) {
@@ -177,7 +181,7 @@ impl Fixture {
                 topics.admin().create_topics(&new_topics, &AdminOptions::new()).await.unwrap();
             assert!(created.iter().all(Result::is_ok), "{created:?}");
         }
-        topics.create("bench", partitions, replicas, &[]).await;
+        topics.create("bench", partitions, replicas, /* topic_settings */ &[]).await;
         topic_names.push(topics.name("bench"));
 
         self.link.send_replace(link.unwrap_or_default());
@@ -206,6 +210,7 @@ impl Fixture {
         delay
     }
 
+    /// Returns the administrator's connection URL with the job's database address, which may be that of a proxy.
     pub(super) fn database_url(&self, job: &Job) -> String {
         self.bench
             .database
@@ -226,6 +231,8 @@ impl Fixture {
         for topic in &job.topic_names {
             ends.add_partition_range(topic, 0, job.partitions - 1);
         }
+        // `offsets_for_times` takes `Offset::End` as the timestamp "latest", and so returns the end offsets of all partitions at
+        // once.
         ends.set_all_offsets(Offset::End).unwrap();
         let ends =
             tokio::task::block_in_place(|| job.offset_reader.offsets_for_times(ends, WAIT_TIMEOUT));
@@ -292,11 +299,12 @@ async fn start_cluster() -> PrivateKafka {
     cluster
 }
 
-/// Sends small requests until the JIT compilers have had time for the produce and fetch paths.
+/// Sends and consumes small requests, so that each broker's JVM compiles its produce and fetch paths before the
+/// measurements. The warm-up lasts `BENCH_WARM_UP_SECONDS` for each replica.
 async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let topics = Topics::new(&kafka.brokers(), "warm");
     let partitions = 6;
-    topics.create("bench", partitions, replicas.into(), &[]).await;
+    topics.create("bench", partitions, replicas.into(), /* topic_settings */ &[]).await;
     let topic = topics.name("bench");
     let seconds = env_number("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas);
 

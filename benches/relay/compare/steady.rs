@@ -3,6 +3,11 @@
 //!
 //! A `Link` is the delay that a proxy adds before the broker. The contender `PollingLoop` is a handwritten loop that
 //! selects, sends and marks rows, and `BareProducers` generates its events without a database.
+//!
+//! `LOCAL_KAFKA` is one topic with six partitions on a single broker, and `REMOTE_KAFKA` adds a round trip of 20 ms.
+//!
+//! `Fixture` has the servers that all contenders share. Its field `bench` also has the number of rows in a backlog, and the number
+//! of runs. A `CpuMeter` measures the processes whose command lines contain a given text, and `finish` returns their CPU seconds.
 
 use std::time::{Duration, Instant};
 
@@ -72,8 +77,8 @@ const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 14] = [
             ..LOCAL_KAFKA
         },
     ),
-    // These two have a fifth of the rate and five times the delays. They cause the same queueing on a host that the
-    // rates above would saturate.
+    // The next two repeat `steady/wide/20ms/1000` and `steady/wide/wait` with a fifth of the rate and five times the delays.
+    // Requests then queue in the same way, but a slow host does not run out of CPU.
     (
         "steady/slow/100ms",
         "200/s, 60 partitions, 100 ms",
@@ -142,12 +147,13 @@ pub(super) async fn run_selected(fixture: &Fixture, report: &Report, results: &m
         }
         for round in 0..fixture.bench.runs {
             let supports_scenario = |contender: &Contender| match contender {
-                // The loop cannot sustain a higher rate, or this one with a remote broker.
+                // The loop sustains at most 1,000 events/s, and even that only with a local broker.
                 Contender::PollingLoop => {
                     rate <= 1000
                         && broker.link.is_none()
                         && broker.partitions == LOCAL_KAFKA.partitions
                 }
+                // These producers can send to only one topic.
                 Contender::BareProducers(_) => broker.topic_count == 1,
                 _ => true,
             };
@@ -200,6 +206,7 @@ async fn run(
 ) -> Measurements {
     let bench = &fixture.bench;
     let partitions = job.partitions.to_string();
+    // This child process reads the topics from their beginning, and measures the latency of each event.
     let mut consumer = ChildProcess::start(
         "consume",
         &[job.topics.brokers(), &job.topic_names.join(","), &partitions, "beginning"],
@@ -233,13 +240,15 @@ async fn run(
         }
     };
 
+    // `job.brokers` is the contender's address for Kafka. It differs from the broker's real address if there is a proxy.
     let is_direct = job.brokers == job.topics.brokers();
     let warm_up_seconds = if is_direct {
         WARM_UP_SECONDS
     } else {
-        // The pool gets up to three times as long at a low rate. Ten topics add a second, because each topic is looked up first,
-        // and more partitions take longer to drain.
+        // Below 1,000 events/s, the producer pool gets proportionally more time to grow, up to three times as much.
         let low_rate_factor = (1000 / rate).clamp(1, 3);
+        // Every ten topics add a second. The relay must fetch each topic's metadata before it sends, and the events that accumulate
+        // meanwhile take longer to deliver to many partitions.
         let topic_seconds = job.topic_names.len() as u64 / 10;
         POOL_WARM_UP_SECONDS * low_rate_factor + topic_seconds
     };
@@ -254,11 +263,12 @@ async fn run(
         .map(CpuMeter::for_processes_matching);
     let cpu_seconds_before = usage::cpu_seconds(pid).unwrap();
     let started_at = Instant::now();
-    let idle = usage::idle_seconds();
+    // The idle time of all cores shows whether the run has saturated the machine.
+    let idle_seconds_before = usage::idle_seconds();
     let written = generate_load(env_number("BENCH_SECONDS", 15)).await;
     // CPU time is divided by the duration of the load, so that a contender gains nothing by falling behind.
     let percent_per_cpu_second = 100.0 / started_at.elapsed().as_secs_f64();
-    let idle = (usage::idle_seconds() - idle) * percent_per_cpu_second;
+    let idle = (usage::idle_seconds() - idle_seconds_before) * percent_per_cpu_second;
     fixture.wait_for_records(job, warm_up_events + written).await;
 
     let relay = (usage::cpu_seconds(pid).unwrap() - cpu_seconds_before) * percent_per_cpu_second;
