@@ -2,6 +2,15 @@
 //! default one per key. These are the benchmarks `rabbitmq/…`.
 //!
 //! The queues have no consumer. After a warm-up, each run counts the publisher confirms for `BENCH_SECONDS`.
+//!
+//! `PrivateRabbit` is a RabbitMQ server, and `Rabbit` is a virtual host on it.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,7 +28,7 @@ use crate::support::{PrivateRabbit, QueueKind, Rabbit, RabbitVersion, Relay, Set
 use crate::usage::CpuUsage;
 
 const QUEUE: &str = "bench";
-/// The routing key, or its first word if the event's ID follows. It is also the events' aggregate type.
+/// The events' aggregate type and routing key. With [`Scenario::routes_by_id`], the routing key is `bench.ID` instead.
 pub(crate) const ROUTING_KEY: &str = "bench";
 pub(crate) const WARM_UP: Duration = Duration::from_secs(1);
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
@@ -84,11 +93,12 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if !report.selects_any_in("rabbitmq/") {
         return;
     }
-    let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
+    let node = PrivateRabbit::start(RabbitVersion::Newest, /* settings */ &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "bench");
     for routes_by_id in [false, true] {
-        let kind = exchange_name(routes_by_id);
-        rabbit.create_exchange(kind, kind, json!({}));
+        let name = exchange_name(routes_by_id);
+        let exchange_type = name;
+        rabbit.create_exchange(name, exchange_type, /* arguments */ json!({}));
     }
 
     let mut scenarios = scenarios();
@@ -107,9 +117,12 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if report.selects("rabbitmq/memory") {
         measure_memory_while_blocked(bench, report, &node, &rabbit).await;
     }
+    // The virtual host must be dropped while its server still runs.
     drop(rabbit);
 }
 
+/// Returns every combination of load, queue type, round trip and key count. Each load and queue type also gets two special
+/// cases: routing keys that contain the event's ID, and a single key that may have 32 unconfirmed messages.
 fn scenarios() -> Vec<Scenario> {
     let mut all = Vec::new();
     for rate in [BACKLOG_RATE, 1000] {
@@ -178,7 +191,7 @@ impl Scenario {
         let name = self.name();
         let mut record = |suffix: &str, unit: &str, value_of: fn(&Run) -> f64| {
             let plain_median = median(plain_runs.iter().map(value_of).collect());
-            // A value of 0 was not measured.
+            // The plain client's memory is not measured and is given as 0, so that result gets no reference.
             let reference = (plain_median > 0.0).then_some(plain_median);
             report.record_median(&format!("{name}{suffix}"), unit, reference, &runs, value_of);
         };
@@ -204,7 +217,7 @@ impl Scenario {
     fn recreate_queue(self, rabbit: &Rabbit) {
         rabbit.node().management.delete(&["queues", rabbit.name(), QUEUE]);
         let (_, queue_kind) = self.queue;
-        rabbit.create_queue(QUEUE, queue_kind, json!({}));
+        rabbit.create_queue(QUEUE, queue_kind, /* arguments */ json!({}));
         let pattern =
             if self.routes_by_id { format!("{ROUTING_KEY}.*") } else { ROUTING_KEY.to_owned() };
         rabbit.bind(exchange_name(self.routes_by_id), QUEUE, &pattern);
@@ -247,6 +260,7 @@ impl Scenario {
             bench.database.sql().run(&format!("TRUNCATE {table}")).await;
             bench.database.sql().run(&skip).await;
         }
+        // Each run reads its own copy of the slot that is named after the table.
         let slot = copy_slot(bench, table).await;
         let settings = settings.clone().with("source.postgres.slot", slot.as_str());
         Relay::init(&settings, &bench.database.admin_url());
@@ -263,9 +277,13 @@ impl Scenario {
                 let events_per_transaction = 1;
                 // The load outlasts the measurement by a second.
                 let load_seconds = WARM_UP.as_secs() + measured_seconds() + 1;
-                run_inserts_at_rate(bench, self.rate, events_per_transaction, load_seconds, |_| {
-                    insert.clone()
-                })
+                run_inserts_at_rate(
+                    bench,
+                    self.rate,
+                    events_per_transaction,
+                    load_seconds,
+                    |_writer_index| insert.clone(),
+                )
                 .await;
             }
         };
@@ -273,7 +291,7 @@ impl Scenario {
 
         // The rate would be too low if the backlog had run out during the measurement.
         assert!(
-            relay.counter(DELIVERED_METRIC, &[]).await < backlog_rows(bench) as f64,
+            relay.counter(DELIVERED_METRIC, /* labels */ &[]).await < backlog_rows(bench) as f64,
             "raise BENCH_ROWS"
         );
         relay.kill();
@@ -293,10 +311,11 @@ struct Sample {
 /// Waits for the first delivery and the warm-up, and then measures the running relay.
 async fn measure(relay: &Relay) -> Run {
     let sample = async || {
-        let delivered = relay.counter(DELIVERED_METRIC, &[]).await;
+        let delivered = relay.counter(DELIVERED_METRIC, /* labels */ &[]).await;
         let at = Instant::now();
         let usage = CpuUsage::of(relay.pid());
-        let total_latency_seconds = relay.counter("pgoutbox_delivery_seconds_sum", &[]).await;
+        let total_latency_seconds =
+            relay.counter("pgoutbox_delivery_seconds_sum", /* labels */ &[]).await;
         Sample { delivered, at, usage, total_latency_seconds }
     };
     wait_for_metric(relay, DELIVERED_METRIC, 1.0).await;
@@ -314,6 +333,7 @@ async fn measure(relay: &Relay) -> Run {
     }
 }
 
+/// Creates an outbox table, and a publication and a slot with the same name.
 async fn create_table_and_slot(bench: &Bench, table: &str) {
     let sql = bench.database.sql();
     sql.run(&create_table_sql(table)).await;
@@ -351,6 +371,7 @@ async fn measure_memory_while_blocked(
     let mut relay = Relay::streaming(&settings).await;
 
     node.node().set_memory_alarm(true);
+    // By default, these are 300,000 events, which is far more than the relay's window holds.
     let count = (bench.rows as f64 * 0.3) as u64;
     let started_at = Instant::now();
     bench.database.sql().run(&insert_sql(table, DEFAULT_KEY_COUNT, count)).await;

@@ -2,6 +2,14 @@
 //!
 //! `Bench` has the shared servers and the parameters of all benchmarks. `drain` times the delivery of a backlog, and `steady`
 //! writes events at a fixed rate. An *absolute* result is one without a reference.
+//!
+//! It uses these shared helpers:
+//!
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
+//! - `drain::run_relay` delivers such a backlog with a new relay, and returns the measurements. They call the relay the *reader*.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -132,7 +140,9 @@ async fn measure_steady_load(bench: &Bench, report: &mut Report) {
     report_both_modes(report, "steady/idle", "writes", &runs, |run| run.idle_writes);
 }
 
+/// Runs a relay for a new `table` at 1,000 events per second, and then lets it idle. `mode` is one of [`MODES`].
 async fn steady_run(bench: &Bench, table: &str, mode: &str) -> SteadyCosts {
+    // This creates a topic, the table, and a publication and a slot with the table's name.
     let (_topics, settings) = steady::set_up_outbox(bench, table).await;
     let mut relay = Relay::streaming(&settings.with("source.postgres.receipts", mode)).await;
     let events_per_second = 1000;
@@ -174,13 +184,13 @@ async fn measure_large_table(bench: &Bench, report: &mut Report) {
         sql.run(&create_table_sql_with(&table, SEQ_AND_XID_COLUMNS)).await;
         let publication = table.clone();
         let slot = unique_name();
-        let end = String::new();
+        // The workload only supplies names for the settings, so it needs no end position.
         let workload = Workload {
             rows_per_transaction,
             table: table.clone(),
             publication,
             slot,
-            end_lsn: end,
+            end_lsn: String::new(),
         };
         let settings = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
         let (settings, topics) = drain::with_new_topic(bench, &settings, &workload.slot).await;
@@ -196,8 +206,9 @@ async fn measure_large_table(bench: &Bench, report: &mut Report) {
             report.record_absolute("receipts/large/trace", seconds, "s");
         }
 
-        // Retention deletes only processed rows. All are processed once the snapshot in the relay's stored progress sees
-        // the table's newest transaction. The column `polled` holds that progress as JSON.
+        // Retention deletes only processed rows, so wait until all rows are processed. The relay stores its state as JSON in the
+        // column `polled` of the row `SLOT/state`, even when it reads the WAL. That state has a snapshot, and a row is processed if
+        // its transaction, which is in the column `xid`, is visible in the snapshot.
         let all_processed_query = format!(
             "SELECT pg_visible_in_snapshot((SELECT max(xid) FROM {table}), (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
              FROM pgoutbox.relay WHERE slot = '{}/state'",
@@ -224,6 +235,7 @@ async fn measure_large_table(bench: &Bench, report: &mut Report) {
 /// Runs `pgoutbox trace` for the first, middle and last row, and returns the longest duration in seconds.
 async fn slowest_trace(bench: &Bench, settings: &Settings, table: &str, rows: u64) -> f64 {
     let mut slowest = 0.0;
+    // The identity column `seq` numbers the rows from 1.
     for seq in [1, rows / 2, rows] {
         let query = format!("SELECT id FROM {table} WHERE seq = {seq}");
         let id = bench.database.sql().value(&query).await.unwrap();

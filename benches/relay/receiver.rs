@@ -21,7 +21,10 @@ async fn receive(url: &str, queue: &str) -> Value {
     let connection = Connection::connect(url, ConnectionProperties::default()).await.unwrap();
     let channel = connection.create_channel().await.unwrap();
     let options = BasicConsumeOptions { no_ack: true, ..BasicConsumeOptions::default() };
-    let consuming = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
+    // An empty tag lets the broker generate one.
+    let consumer_tag = "";
+    let consuming =
+        channel.basic_consume(queue.into(), consumer_tag.into(), options, FieldTable::default());
     let mut consumer = consuming.await.unwrap();
 
     let mut statistics = ConsumerStatistics::start();

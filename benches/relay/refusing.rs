@@ -2,6 +2,10 @@
 //!
 //! An event is *rejectable* if the broker rejects it while that fault is active. Each payload has the event's `key` and its
 //! number `n`, by which a consumer checks that nothing is lost or reordered.
+//!
+//! `Topics` is a set of Kafka topics whose names share a unique prefix, and `Rabbit` is a RabbitMQ virtual host.
+//!
+//! `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
 
 use serde_json::{Value, json};
 
@@ -55,10 +59,11 @@ impl<'a> RejectingDestination<'a> {
     }
 
     pub(crate) fn full_queue(rabbit: Rabbit) -> Self {
-        rabbit.create_exchange(EXCHANGE, "direct", json!({}));
+        rabbit.create_exchange(EXCHANGE, "direct", /* arguments */ json!({}));
         for queue in [HEALTHY_DESTINATION, FAULTY_DESTINATION] {
-            rabbit.create_queue(queue, QueueKind::Quorum, json!({}));
-            rabbit.bind(EXCHANGE, queue, queue);
+            rabbit.create_queue(queue, QueueKind::Quorum, /* arguments */ json!({}));
+            let routing_key = queue;
+            rabbit.bind(EXCHANGE, queue, routing_key);
         }
         Self::FullQueue(rabbit)
     }
@@ -66,6 +71,7 @@ impl<'a> RejectingDestination<'a> {
     fn settings(&self, bench: &Bench) -> Settings {
         match self {
             Self::DeniedTopic(kafka, topics) => {
+                // The relay logs in with SASL as `User:relay`, so that the ACLs apply to it.
                 let settings = Settings::new(&bench.database, topics)
                     .with("sinks.events.kafka.brokers", vec![kafka.sasl_brokers()]);
                 let login = PrivateKafka::sasl_properties();
@@ -143,7 +149,8 @@ impl<'a> ParkingFixture<'a> {
     ) -> Self {
         let sql = bench.database.sql();
         sql.run(&format!("{}; CREATE SEQUENCE {table}_n", create_table_sql(table))).await;
-        create_publication_and_slot(sql, table, table).await;
+        let slot = table;
+        create_publication_and_slot(sql, table, slot).await;
         let settings = destination
             .settings(bench)
             .with("source.postgres.url", bench.database.admin_url())
@@ -167,8 +174,8 @@ impl<'a> ParkingFixture<'a> {
         }
     }
 
-    /// Reconfigures the broker without an effect. Such commands load the machine, so a baseline runs this where the other
-    /// run starts the fault.
+    /// Runs the command that ends the fault, although none is active. Commands such as `kafka-acls` load the machine. For a
+    /// fair comparison, a measurement without the fault calls this in place of [`Self::start_rejecting`].
     pub(crate) async fn reconfigure_without_fault(&self) {
         self.destination.set_rejecting(false).await;
     }
@@ -185,7 +192,8 @@ impl<'a> ParkingFixture<'a> {
         let Load { events_per_second: rate, rejectable_one_in, keys } = load;
         let events_per_transaction = 1;
         let insert = |writer| {
-            // Each of the five writing connections has its own keys, so that a key's events commit in the order of their numbers.
+            // `run_inserts_at_rate` writes from five connections, and `writer` is the index of one. Its keys all leave the remainder
+            // `writer` when divided by 5. No two connections share a key, so a key's events commit in the order of their numbers.
             let key = format!("(random() * {keys})::int * 5 + {writer}");
             self.insert_sql(rejectable_one_in, &key, events_per_transaction)
         };
@@ -202,6 +210,7 @@ impl<'a> ParkingFixture<'a> {
     pub(crate) fn insert_sql(&self, rejectable_one_in: u64, key: &str, rows: u64) -> String {
         let table = &self.table;
         let is_rejectable = format!("n % {rejectable_one_in} = 0");
+        // The consumer measures an event's latency from the member `at`, which is in microseconds since 1970.
         let write_time =
             "jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)";
         let (aggregate_type, extra_fields) = match self.destination {
@@ -231,8 +240,8 @@ impl<'a> ParkingFixture<'a> {
     pub(crate) async fn wait_until_confirmed(&self) {
         let sql = self.bench.database.sql();
         let end = sql.lsn("SELECT pg_current_wal_insert_lsn()").await;
-        // The relay confirms a position one byte short unless its stored state has it too. WAL records are aligned to
-        // 8 bytes, so the query recognizes such a position by its remainder of 7, and rounds it up.
+        // The relay may confirm a tagged position, one byte short of `end`, and the wait would then never finish. WAL records are
+        // aligned to 8 bytes, so the query recognizes such a position by its remainder of 7, and adds the missing byte.
         let confirmed = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
              FROM pg_replication_slots WHERE slot_name = '{}'",
@@ -240,6 +249,7 @@ impl<'a> ParkingFixture<'a> {
         );
         wait_while_progressing(&format!("{end} to be confirmed"), async || {
             let confirmed = sql.lsn(&confirmed).await;
+            // The wait continues for as long as the value in `Err` keeps changing.
             if confirmed >= end { Ok(()) } else { Err(confirmed) }
         })
         .await;

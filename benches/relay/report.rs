@@ -1,5 +1,8 @@
 //! Prints the benchmarks' results, and writes each as a line of JSON to `target/bench.jsonl`. A result has a name like a
 //! path, such as `steady/1000/p99`, and `BENCH_ONLY` selects results by prefixes of their names.
+//!
+//! A result can have a *reference*: a baseline or target with which it is compared. [`Runs`] holds the repeated measurements of the
+//! current pgoutbox executable, and those of an older one if the variable `BENCH_OLD` names it.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -32,6 +35,7 @@ impl Report {
 
     /// Returns whether any result whose name begins with `group` can be selected.
     pub(crate) fn selects_any_in(&self, group: &str) -> bool {
+        // A prefix can select a part of the group, as `steady/1000` does for `steady`, or it can cover the whole group.
         let overlaps_group =
             |prefix: &String| prefix.starts_with(group) || group.starts_with(prefix);
         self.selected_prefixes.as_ref().is_none_or(|prefixes| prefixes.iter().any(overlaps_group))

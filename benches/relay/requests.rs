@@ -2,6 +2,12 @@
 //! a *bare* client, which sends similar requests with the same concurrency and uses no database.
 //!
 //! A *build* is an executable to measure: the current one, and an earlier one if `BENCH_OLD` names it.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
 
 use std::time::{Duration, Instant};
 
@@ -49,6 +55,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                 continue;
             }
 
+            // With added latency, at most `concurrency` events are delivered per round trip. Send as many as fit into `TARGET_RUN_MS`.
             let count = match round_trip_ms {
                 0 => bench.rows,
                 _ => (concurrency as u64 * TARGET_RUN_MS / round_trip_ms).min(bench.rows),
@@ -70,6 +77,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                     (bare_http(&url, count, concurrency).await, json!({"url": url}))
                 } else {
                     let streams = nats.streams().await;
+                    // The bare client needs a JetStream stream for the subject `bare`. The relay creates its own stream.
                     streams.create("bare", json!({})).await;
                     let bare_rate = bare_nats(&url, count, concurrency).await;
                     (bare_rate, json!({"servers": url, "create_stream": {}}))
@@ -78,6 +86,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
                 let run = async |build: &Settings| {
                     run_relay(bench, &workload, build, json!({kind: sink}), count).await
                 };
+                // `run_relay` replaces the sink `out` of these base settings, so nothing goes to standard output.
                 runs.measure_each_build(&Settings::stdout(&bench.database), run).await;
                 bare_runs.push(bare_rate);
             }
@@ -149,6 +158,7 @@ async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = reqwest::Client::builder().no_proxy().build().unwrap();
     let url = url.to_owned();
     measure_rate(count, concurrency, move |n| {
+        // The number is padded to the lengths of the relay's IDs: 36 characters for a UUID, and 32 for a webhook ID.
         let request = client
             .post(&url)
             .header("id", format!("{n:036}"))
@@ -166,12 +176,14 @@ async fn bare_nats(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = std::sync::Arc::new(Box::pin(async_nats::connect(url)).await.unwrap());
     measure_rate(count, concurrency, move |n| {
         let client = std::sync::Arc::clone(&client);
+        // The number is padded to the lengths of the relay's IDs: 36 characters for a UUID, and 32 for a message ID.
         let mut headers = async_nats::HeaderMap::new();
         headers.insert("id", format!("{n:036}"));
         headers.insert("eventType", "Happened");
         headers.insert("Nats-Msg-Id", format!("{n:032}"));
         async move {
             let reply = client.request_with_headers("bare", headers, BODY).await.unwrap();
+            // JetStream's acknowledgement is a JSON object that begins with the stream's name.
             assert!(reply.payload.starts_with(br#"{"stream""#));
         }
     })

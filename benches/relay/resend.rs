@@ -15,6 +15,7 @@ const EVENTS: u32 = 2500;
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 
 pub(crate) async fn run_selected(report: &mut Report) {
+    // Each key has one event in the first case, and ten in the second.
     for keys in [EVENTS, EVENTS / 10] {
         let name = format!("resend/{keys}-keys");
         if report.selects(&name) {
@@ -32,13 +33,14 @@ async fn measure_live_and_resend_rates(keys: u32) -> [f64; 2] {
     database.create_outbox().await;
     // The resend orders the rows by this column.
     database.sql().run("ALTER TABLE outbox ADD seq bigserial").await;
+    // Replace the only sink of these base settings, `out`, with the webhook.
     let settings = Settings::stdout(&database)
         .with("sinks.out", json!({"http": {"url": format!("http://127.0.0.1:{}", delay.port)}}));
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
 
+    // This waits for the `EVENTS` deliveries that follow the first `earlier_deliveries`, and returns their rate per second.
     // `wait_for_metric` returns the time at which the counter has reached the given value.
-    // This times the next `EVENTS` deliveries, from the first to the last.
     let rate_after = async |earlier_deliveries: u32| {
         let started_at =
             wait_for_metric(&relay, DELIVERED_METRIC, f64::from(earlier_deliveries + 1)).await;

@@ -1,5 +1,8 @@
 //! Measures the CPU time that routing takes per event, in the benchmarks `routes/…`. They call the router directly in
 //! this process, and need no server.
+//!
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one.
 
 use std::fs;
 use std::hint::black_box;
@@ -38,6 +41,7 @@ pub(crate) fn run_selected(report: &mut Report) {
     }
 
     let literal = |number: usize| format!("{{match: {{event_type: Type{number}}}, topic: events}}");
+    // This matches the same events as `literal`. The redundant `0*` keeps the pattern from being a plain string.
     let regex = |number: usize| {
         format!("{{match: {{event_type: {{regex: 'Type0*{number}'}}}}, topic: events}}")
     };
@@ -65,7 +69,7 @@ fn report_many_routes(report: &mut Report, kind: &str, route: &dyn Fn(usize) -> 
 /// Returns the median CPU nanoseconds per event for each comma-separated list of routes. The lists are measured
 /// alternately, because a shared machine's speed drifts.
 fn measure<const N: usize>(routes: [String; N]) -> [f64; N] {
-    let mut setups = routes.map(|routes| (setup(&routes), Vec::new()));
+    let mut setups = routes.map(|routes| (build_router_and_events(&routes), Vec::new()));
     for _ in 0..RUNS {
         for ((router, events), runs) in &mut setups {
             runs.push(run(router, events));
@@ -75,13 +79,14 @@ fn measure<const N: usize>(routes: [String; N]) -> [f64; N] {
 }
 
 /// Returns a router with these `routes`, and one event of each type.
-fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
+fn build_router_and_events(routes: &str) -> (Router, Vec<OutboxEvent>) {
     let text = format!("source: {{postgres: {{url: x}}}}\nroutes: [{routes}]");
     // The configuration comes from no file, and sees no environment variables.
     let config = Config::parse(&text, None, &|_| None).unwrap();
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "created_at"];
     let columns =
         names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID }).to_vec();
+    // The configuration lists no tables, so its only table is the default outbox.
     let shape =
         Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
 
@@ -89,6 +94,7 @@ fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
     let events = (0..EVENT_TYPES).map(|number| {
         let id = format!("id-{number}");
         let event_type = format!("Type{number}");
+        // The values are in the order of `names`. The event's ID serves as its aggregate ID too.
         let values = [&id, "order", &id, &event_type, &payload, "2026-01-02 01:04:05.678901+00"];
         let values = values.map(|text| Value::Text(text.as_bytes()));
         OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(values) }

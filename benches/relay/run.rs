@@ -1,5 +1,7 @@
 //! Provides what most benchmarks need to run a relay: a slot for each run, a wait for a metric, and [`Runs`], which
 //! measures the current build alternately with an older one.
+//!
+//! `Bench` has the servers that the benchmarks share. A *build* is a pgoutbox executable.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -58,7 +60,8 @@ pub(crate) fn unique_name() -> String {
     format!("run_{}", &Uuid::new_v4().simple().to_string()[..8])
 }
 
-/// Waits until `slot` is inactive, and drops it if it exists. A relay that stops right after its backfill has none yet.
+/// Waits until `slot` is inactive, and drops it if it exists. The slot can be missing after a backfill, because the relay
+/// creates it only after sending the existing rows, and a benchmark may stop the relay before that.
 pub(crate) async fn drop_slot(bench: &Bench, slot: &str) {
     let sql = bench.database.sql();
     let from_clause = format!("FROM pg_replication_slots WHERE slot_name = '{slot}'");
@@ -75,7 +78,7 @@ pub(crate) async fn wait_for_metric(relay: &Relay, metric: &str, value: f64) -> 
     let deadline = Instant::now() + METRIC_TIMEOUT;
     loop {
         let now = Instant::now();
-        if relay.metric(metric, &[]).await.is_some_and(|seen| seen >= value) {
+        if relay.metric(metric, /* labels */ &[]).await.is_some_and(|seen| seen >= value) {
             return now;
         }
         assert!(now < deadline, "{metric} does not reach {value}");

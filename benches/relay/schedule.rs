@@ -6,6 +6,16 @@
 //!
 //! *Live* events are written directly to the outbox, with the helpers of the steady-rate benchmark, `steady`. The last
 //! argument of `report.record` is the reference value with which the result is compared.
+//!
+//! A consumer in a child process measures the latencies. It keeps separate statistics for each *phase*, and `begin_phase` starts
+//! the next one.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `write_at_rate` inserts events for a number of seconds, and returns how many it has inserted.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::time::{Duration, Instant};
 
@@ -50,6 +60,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     let (topics, without_schedule) = steady::set_up_outbox(bench, OUTBOX).await;
     let settings = without_schedule.clone().with("source.postgres.tables.0.schedule", true);
     Relay::init(&settings, &bench.database.admin_url());
+    // These rows stay pending throughout, because the first is due in a day.
     schedule(bench, bench.rows, "interval '1 day' + n * interval '1 s'", PAYLOAD_SQL).await;
     bench.database.sql().run("CHECKPOINT").await;
     let reference = measure_idle_costs(bench, &without_schedule).await;
@@ -74,24 +85,27 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
             seconds,
         )
     };
-    let mut total = write_live(steady::WARM_UP_SECONDS).await;
+    let mut written_events = write_live(steady::WARM_UP_SECONDS).await;
     consumer.begin_phase();
-    total += write_live(steady::WARM_UP_SECONDS).await;
-    wait_for_metric(&relay, DELIVERED_METRIC, total as f64).await;
+    written_events += write_live(steady::WARM_UP_SECONDS).await;
+    wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
 
     // Measure the lateness. The consumer times an event from its field `at`, here the due time, and ignores events without it.
     consumer.begin_phase();
+    // `due` is the due time in the SQL of `schedule`, and `at` is in microseconds since 1970.
     let timed_payload = format!(
         "{PAYLOAD_SQL} || jsonb_build_object('at', (extract(epoch FROM due) * 1000000)::bigint)"
     );
-    total += schedule(bench, TIMED_EVENTS, STEADY_DELAY_SQL, &timed_payload).await;
-    wait_for_metric(&relay, DELIVERED_METRIC, total as f64).await;
+    written_events += schedule(bench, TIMED_EVENTS, STEADY_DELAY_SQL, &timed_payload).await;
+    wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
 
-    // Measure live events while a burst of untimed events is due at once.
-    total += schedule(bench, bench.rows / 10, "interval '0'", PAYLOAD_SQL).await;
+    // Measure live events while a burst of scheduled events is due at once. The burst has no field `at`, so the consumer
+    // ignores it.
+    written_events += schedule(bench, bench.rows / 10, "interval '0'", PAYLOAD_SQL).await;
     consumer.begin_phase();
     let began = Instant::now();
     let drained = async {
+        // A row with an `error` could not be moved to the outbox, and is not waited for.
         let has_due_rows = "SELECT (min(deliver_at) <= now())::int FROM pgoutbox.scheduled_timers WHERE error IS NULL";
         while query_number(bench, has_due_rows).await > 0.0 {
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -99,8 +113,8 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         began.elapsed().as_secs_f64()
     };
     let (burst_seconds, live_events) = tokio::join!(drained, write_live(steady::MEASURED_SECONDS));
-    total += live_events;
-    wait_for_metric(&relay, DELIVERED_METRIC, total as f64).await;
+    written_events += live_events;
+    wait_for_metric(&relay, DELIVERED_METRIC, written_events as f64).await;
     relay.terminate().await;
 
     // Hold a snapshot, as `pg_dump` would, and cancel many overdue rows, which then cannot be vacuumed.
@@ -173,13 +187,14 @@ async fn measure_idle_costs(bench: &Bench, settings: &Settings) -> IdleCosts {
     IdleCosts { cpu_percent, wal_bytes }
 }
 
-/// Returns the CPU seconds so far of each backend that the role `postgres` has in the database, by process ID.
+/// Returns the CPU seconds so far, by process ID, of the database's backends for the role `postgres`, which the relay uses.
 fn backend_cpu_seconds(bench: &Bench) -> std::collections::HashMap<u32, f64> {
     let seconds = |pid| {
         let schedstat = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
         let cpu_nanos: f64 = schedstat.split(' ').next()?.parse().ok()?;
         Some(cpu_nanos / 1e9)
     };
+    // A backend's process title contains its role, followed by its database.
     pids_matching(&format!("postgres {}", bench.database.name()))
         .into_iter()
         .filter_map(|pid| Some((pid, seconds(pid)?)))

@@ -1,5 +1,13 @@
 //! Measures how Avro encoding, JSON Schema validation and tracing each affect the delivery of a backlog. These are the
 //! benchmarks `schemas/…`, and their reference is the plain delivery of the same rows.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - A `Workload` is a table with a backlog of rows, its publication, and a slot whose position is before those rows.
+//! - `drain::run_relay` delivers such a backlog with a new relay, and returns the measurements. They call the relay the *reader*.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
 
 use serde_json::{Value, json};
 
@@ -13,7 +21,8 @@ use crate::run::{drop_slot, old_build};
 
 const TABLE: &str = "schemas";
 const ROWS_PER_TRANSACTION: u32 = 10;
-/// A column that gives every row a W3C `traceparent`, of which 1% have the flag "sampled".
+/// The SQL for a column that gives every row a W3C `traceparent`: version `00`, a random trace ID, a fixed parent ID, and
+/// the flags. The flags are `01` (sampled) for 1% of the rows, and `00` for the rest.
 const TRACE_COLUMN: &str = ", trace text DEFAULT concat('00-', md5(random()::text), '-b7ad6b7169203331-0', (random() < 0.01)::int)";
 /// An SQL expression for the payload of row `n`: an order of about 400 bytes, with 15 values.
 const ORDER_PAYLOAD_SQL: &str = "jsonb_build_object('id', n, 'customer', gen_random_uuid(), 'status', 'PAID', 'at', now(), 'total', n * 1.25,
@@ -26,6 +35,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     }
     let sql = bench.database.sql();
     let folder = tempfile::tempdir().unwrap();
+    // This stands in for an OpenTelemetry collector, and receives the relay's spans.
     let collector = MockCollector::start().await;
     sql.run(&create_table_sql_with(TABLE, TRACE_COLUMN)).await;
     // The publication and the slot are named after the table.
@@ -46,6 +56,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     };
     let mut plain = drain::relay_settings(bench, &workload, Socket::Tcp, SinkKind::Kafka);
     plain.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url.clone()));
+    // The schemas come from files and have fixed schema IDs, so no registry is needed.
     let avro = json!({
         "key": {"file": write_schema_file("key", json!("string")), "id": 1},
         "value": {"file": write_schema_file("value", avro_schema()), "id": 2},
@@ -70,9 +81,10 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
         variants.push(("old", plain));
     }
 
+    // This has one list of measurements for each variant.
     let mut runs = Vec::from_iter(variants.iter().map(|_| Vec::new()));
     for round in 0..bench.runs {
-        // Each round starts with another variant, so that none always follows the same one's cleanup.
+        // Each round starts with a different variant, so that no variant always has the same position in a round.
         for offset in 0..variants.len() {
             let index = (offset + round) % variants.len();
             let (name, settings) = &variants[index];

@@ -58,6 +58,7 @@ impl ConsumerStatistics {
             for line in stdin().lines().map_while(Result::ok) {
                 match line.parse() {
                     Ok(count) => EXPECTED_EVENTS.store(count, Ordering::SeqCst),
+                    // The only line that is not a number is `begin`.
                     Err(_) => IS_NEW_PHASE_REQUESTED.store(true, Ordering::SeqCst),
                 }
             }
@@ -73,6 +74,7 @@ impl ConsumerStatistics {
         }
     }
 
+    /// Records the arrival of an event. Its latency is measured only if the payload has a write time.
     pub(crate) fn record_event(&mut self, payload: &[u8]) {
         self.consecutive_empty_polls = 0;
         self.begin_phase_if_requested();
@@ -94,7 +96,8 @@ impl ConsumerStatistics {
         }
     }
 
-    /// Counts the event if it is a duplicate or out of order. Only its first arrival must follow all earlier events of its key.
+    /// Counts the event if it is a duplicate, or if a later event of its key has already arrived. A duplicate never counts as
+    /// out of order, because the relay guarantees the order only of first deliveries.
     fn check_order(&mut self, key: u64, number: u64) {
         if !self.received_numbers.insert(number) {
             self.duplicates += 1;

@@ -1,6 +1,10 @@
 //! Delivers the same backlog with 1, 2 and 4 shards, and reports the throughput and the CPU time per event relative to one
 //! shard. The benchmarks `shards/kafka/…` drain all of it to a local broker. In `shards/latency/…`, the round trip to
 //! RabbitMQ limits the rate, and only a sample of a few seconds is measured.
+//!
+//! `PrivateRabbit` is a RabbitMQ server, and `Rabbit` is a virtual host on it. The relays route each event by its aggregate type.
+//!
+//! `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
 
 use std::time::{Duration, Instant};
 
@@ -31,10 +35,10 @@ const WARM_UP_EVENTS: f64 = 600.0;
 
 const DELIVERED_METRIC: &str = "pgoutbox_events_delivered_total";
 
-/// No complete drain takes this long.
+/// The time limit for delivering a whole backlog. A run that reaches it fails.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The name of the exchange, the queue and the topic.
+/// The events' aggregate type, which is also their routing key and the name of the exchange, the queue and the topic.
 const DESTINATION: &str = "bench";
 
 /// How the events of a backlog are distributed over transactions and aggregates.
@@ -48,8 +52,8 @@ struct Distribution {
 /// Consecutive events belong to different aggregates.
 const SPREAD: Distribution = Distribution { events_per_transaction: 10, key: "n % 10000" };
 
-/// Each transaction is a burst of one aggregate's events. That limits a relay's rate, because RabbitMQ gets one event per
-/// aggregate and round trip, and the default window holds only 30 of these aggregates.
+/// Each transaction is a burst of one aggregate's events. The default window of 15,000 events holds only 30 such bursts.
+/// RabbitMQ gets one event per aggregate and round trip, so each relay can send only 30 events per round trip.
 const BURSTS: Distribution = Distribution { events_per_transaction: 500, key: "i" };
 
 /// A configuration and a backlog, which are measured with each number of shards.
@@ -93,23 +97,23 @@ async fn measure_local_kafka(bench: &Bench, report: &mut Report) {
             runs: bench.runs,
             time_limit: DRAIN_TIMEOUT,
         };
-        let keep_topic = || ();
-        compare(bench, report, &case, keep_topic).await;
+        let no_reset = || ();
+        compare(bench, report, &case, no_reset).await;
     }
     topics.delete(DESTINATION).await;
 }
 
 async fn measure_distant_rabbitmq(bench: &Bench, report: &mut Report) {
-    let node = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
+    let node = PrivateRabbit::start(RabbitVersion::Newest, /* settings */ &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "shards");
-    rabbit.create_exchange(DESTINATION, "direct", json!({}));
+    rabbit.create_exchange(DESTINATION, "direct", /* arguments */ json!({}));
     let delay = LatencyProxy::start(node.node().port, ROUND_TRIP).await;
     let settings = Settings::rabbit(&bench.database, &rabbit)
         .with("sinks.tasks.rabbitmq.url", rabbit.relay_url_through(delay.port))
         .with("routes.0.exchange", DESTINATION);
     let recreate_queue = || {
         rabbit.node().management.delete(&["queues", rabbit.name(), DESTINATION]);
-        rabbit.create_queue(DESTINATION, QueueKind::Classic, json!({}));
+        rabbit.create_queue(DESTINATION, QueueKind::Classic, /* arguments */ json!({}));
         rabbit.bind(DESTINATION, DESTINATION, DESTINATION);
     };
 
@@ -122,6 +126,7 @@ async fn measure_distant_rabbitmq(bench: &Bench, report: &mut Report) {
                 name: format!("shards/latency/{kind}/{mode_name}"),
                 settings: settings.clone().with("source.postgres.mode", *mode),
                 distribution,
+                // The backlog must outlast the sample, even with four shards.
                 rows: bench.rows * 2,
                 runs: 1,
                 time_limit: SAMPLE_DURATION,
@@ -131,8 +136,8 @@ async fn measure_distant_rabbitmq(bench: &Bench, report: &mut Report) {
     }
 }
 
-/// Measures and reports `case` with each number of shards. `prepare` resets the broker before each run.
-async fn compare(bench: &Bench, report: &mut Report, case: &Case, prepare: impl Fn()) {
+/// Measures and reports `case` with each number of shards. `reset_broker` resets the broker before each run.
+async fn compare(bench: &Bench, report: &mut Report, case: &Case, reset_broker: impl Fn()) {
     if !report.selects_any_in(&case.name) {
         return;
     }
@@ -141,10 +146,11 @@ async fn compare(bench: &Bench, report: &mut Report, case: &Case, prepare: impl 
         let sql = bench.database.sql();
         let table = unique_name();
         sql.run(&create_table_sql_with(&table, SEQ_AND_XID_COLUMNS)).await;
+        // All sets are initialized before the rows are written, so that each finds the same backlog.
         let sets = SHARD_COUNTS.map(|shard_count| init(bench, case, &table, shard_count));
         let rows = write(bench, case, &table).await;
         for ((settings, shard_count), runs) in sets.iter().zip(SHARD_COUNTS).zip(&mut runs) {
-            prepare();
+            reset_broker();
             runs.push(drain(bench, settings, shard_count, rows, case.time_limit).await);
             let arguments = ["--url", &bench.database.admin_url(), "--force"];
             let dropped = Relay::command(settings, "drop", &arguments);
@@ -196,7 +202,7 @@ async fn write(bench: &Bench, case: &Case, table: &str) -> f64 {
          END $$"
     );
     bench.database.sql().run(&insert).await;
-    // Otherwise the first set would pay for setting the hint bits.
+    // Set the rows' hint bits now, so that this work does not slow down the first set of shards.
     bench.database.sql().run(&format!("VACUUM ANALYZE {table}")).await;
     (transactions * size) as f64
 }
@@ -270,7 +276,7 @@ async fn sample_cpu(bench: &Bench, relays: &[Relay]) -> CpuSeconds {
 async fn sum_metric(relays: &[Relay], metric: &str) -> f64 {
     let mut sum = 0.0;
     for relay in relays {
-        sum += relay.metric(metric, &[]).await.unwrap_or(0.0);
+        sum += relay.metric(metric, /* labels */ &[]).await.unwrap_or(0.0);
     }
     sum
 }

@@ -5,6 +5,15 @@
 //! A consumer in a child process measures the latency. It reports each *phase*, such as the warm-up, separately. A
 //! `rate` is always in events per second. A *build* is an executable to measure: the current one, and an earlier one if
 //! `BENCH_OLD` names it.
+//!
+//! It uses these shared helpers:
+//!
+//! - `Bench` has the shared servers, the number of `rows` in a backlog (`BENCH_ROWS`), and the number of `runs` of each measurement.
+//! - `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to compare
+//!   it with, or as an *absolute* value without one.
+//! - `wait_for_metric` waits until a metric of the relay is at least the given value, and returns that moment.
+//! - `PAYLOAD_SQL` is an SQL expression that builds a payload of about 400 bytes from a row number `n`.
+//! - `Topics` gives the topics of a run a unique prefix. The rest of a topic's name is its events' aggregate type, here `bench`.
 
 use std::time::Duration;
 
@@ -98,7 +107,7 @@ pub(crate) async fn set_up_outbox(bench: &Bench, name: &str) -> (Topics, Setting
     create_topic(&topics, "bench").await;
     let sql = bench.database.sql();
     sql.run(&create_table_sql(name)).await;
-    create_publication_and_slot(sql, name, name).await;
+    create_publication_and_slot(sql, /* table */ name, /* slot */ name).await;
     let settings = Settings::new(&bench.database, &topics)
         .with("source.postgres.url", bench.database.admin_url())
         .with("source.postgres.slot", name)
@@ -166,6 +175,7 @@ async fn measure_bare_producer(bench: &Bench, topic: &str, rate: u64) -> Run {
 
     consumer.begin_phase();
     let broker = CpuMeter::for_processes_matching("kafka.Kafka".to_owned());
+    // The producer reports its CPU microseconds and context switches per event as JSON.
     let usage = producer.finish().await;
     let broker = broker.finish() * 100.0 / MEASURED_SECONDS as f64;
     let latencies = last_phase(&consumer.finish().await);
@@ -210,7 +220,8 @@ pub(crate) async fn write_to_topics(
     events_per_transaction: u64,
     seconds: u64,
 ) -> u64 {
-    // Each event has a random key, and the time of its insert in the field `at`, from which the consumer measures.
+    // `nullif` omits the number 0 from the aggregate type. Each event has a random key. Its payload has the time of its insert
+    // in the field `at`, in microseconds since 1970, from which the consumer measures the latency.
     let insert = format!(
         "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
          SELECT gen_random_uuid(), concat('bench', nullif(floor(random() * {topic_count}), 0)),
@@ -242,9 +253,11 @@ pub(crate) async fn run_inserts_at_rate(
     let mut tasks = Vec::new();
     for writer in 0..WRITERS {
         let sql = bench.database.connect().await;
-        // After an asynchronous commit, the walsender would have to wait for the WAL writer's next flush.
+        // The shared server commits asynchronously by default. That would add to the measured latency, because the walsender would
+        // have to wait for the WAL writer's next flush.
         sql.run("SET synchronous_commit = on").await;
-        // A procedure keeps its plan. Planning each insert would take a whole slow core at 1,000 events/s.
+        // The insert runs in a procedure, which caches its plan. At 1,000 events/s, planning each insert would occupy a whole core
+        // of a slow machine.
         let insert = insert(writer);
         sql.run(&format!(
             "CREATE PROCEDURE pg_temp.write_turn() LANGUAGE plpgsql

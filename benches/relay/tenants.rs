@@ -1,5 +1,9 @@
 //! Measures what a relay costs PostgreSQL while the outbox tables of 1,000 tenants are idle, both when it reads the WAL and
 //! when it polls the tables. These are the benchmarks `tenants/…`.
+//!
+//! `Report` knows which benchmarks the variable `BENCH_ONLY` selects. It records each result either with a *reference* value to
+//! compare it with, or as an *absolute* value without one. A `CpuMeter` measures the processes whose command lines contain a given
+//! text, and `finish` returns their CPU seconds.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +19,8 @@ use crate::usage::CpuMeter;
 
 const TENANTS: u32 = 1000;
 const WARM_UP: Duration = Duration::from_secs(20);
-/// The default length of a run, which is one period of the audit. A shorter run would miss the audit, or give it too
-/// much weight.
+/// The default length of a run, which is the interval between two rounds of the relay's background audit. A shorter run
+/// would either miss the audit, or overstate its share of the CPU time.
 const AUDIT_PERIOD_SECONDS: u64 = 300;
 /// How often a *busy* server commits to an unrelated table. A *quiet* one has no writes but the relay's.
 const UNRELATED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +37,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
     if !report.selects_any_in("tenants/") {
         return;
     }
+    // Each case is a source mode, where `table` means polling, and the load on the server.
     let cases = [("wal", "quiet"), ("wal", "busy"), ("table", "quiet"), ("table", "busy")];
     let results = join_all(cases.map(|(mode, load)| {
         let run_count = bench.runs;
@@ -58,6 +63,7 @@ async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
     let database = Database::create_on(&postgres.cluster(), "tenants").await;
     for n in 0..TENANTS {
         let table = create_table_sql_with(&format!("tenant_{n}.outbox"), SEQ_AND_XID_COLUMNS);
+        // A polling relay finds new rows by their transaction ID `xid` and their sequence number `seq`.
         let index = format!("CREATE INDEX ON tenant_{n}.outbox (xid, seq)");
         database.sql().run(&format!("CREATE SCHEMA tenant_{n}; {table}; {index}")).await;
     }
@@ -82,6 +88,7 @@ async fn measure(mode: &str, is_busy: bool, run_count: usize) -> Runs<Run> {
 async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     let settings = settings.clone().with("source.postgres.slot", unique_name());
     let sql = database.sql();
+    // The relay's role is named after the database.
     let role = database.name();
     Relay::init(&settings, &database.admin_url());
     sql.run("ANALYZE").await;
@@ -95,20 +102,20 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     // is `postgres: walsender ROLE`.
     let meters = [role, "walsender"]
         .map(|prefix| CpuMeter::for_processes_matching(format!("postgres: {prefix} {role}")));
-    let mut expected_xid = next_xid().await;
+    let mut next_xid_without_relay = next_xid().await;
     let began = Instant::now();
     while began.elapsed().as_secs() < env_number("BENCH_SECONDS", AUDIT_PERIOD_SECONDS) {
         if is_busy {
             sql.run("INSERT INTO unrelated DEFAULT VALUES").await;
-            expected_xid += 1.0;
+            next_xid_without_relay += 1.0;
         }
         sleep(UNRELATED_COMMIT_INTERVAL).await;
     }
 
     let cpu_seconds: f64 = meters.map(CpuMeter::finish).iter().sum();
     let server = cpu_seconds * 100.0 / began.elapsed().as_secs_f64();
-    // The relay has used every transaction ID that the loop above has not.
-    let writes = next_xid().await - expected_xid;
+    // Each write transaction uses one transaction ID. Any IDs beyond those of the inserts above were used by the relay.
+    let writes = next_xid().await - next_xid_without_relay;
 
     relay.terminate().await;
     database.drop_slots().await;

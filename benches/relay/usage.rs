@@ -16,6 +16,7 @@ pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     // The fields are counted from the end of the command name, which is in parentheses and can contain spaces.
     let (_, after_command) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = after_command.split_whitespace().collect();
+    // `utime` and `stime` are fields 14 and 15 in proc(5), and `fields` begins with field 3.
     let user_ticks: u64 = fields.get(11)?.parse().ok()?;
     let system_ticks: u64 = fields.get(12)?.parse().ok()?;
     Some((user_ticks + system_ticks) as f64 / CLOCK_TICKS_PER_SECOND)
@@ -65,6 +66,7 @@ pub(crate) struct CpuUsage {
 }
 
 impl CpuUsage {
+    /// Reads the totals that the process `pid` has accumulated so far.
     pub(crate) fn of(pid: u32) -> Self {
         let mut sum = Self { cpu_seconds: 0.0, context_switches: 0.0 };
         for thread in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
@@ -126,6 +128,7 @@ impl CpuMeter {
                 }
                 for pid in &pids {
                     if let Some(latest) = cpu_seconds(*pid) {
+                        // A process that has started after the meter counts with all of its CPU time.
                         let initial = initial_seconds.get(pid).copied().unwrap_or(0.0);
                         thread_samples.lock().unwrap().insert(*pid, (initial, latest));
                     }

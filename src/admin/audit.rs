@@ -23,14 +23,17 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
     }
     let settings = Settings::from_config(config)?;
     let session = connection::open_for_state(config, &settings, APPLICATION_NAME).await?;
-    // `None` checks the access of the connected role.
-    if ReceiptAccess::read(&session, None).await? != ReceiptAccess::Ready {
+    // Without another role to ask about, this reads the access of the connected role.
+    let other_role = None;
+    if ReceiptAccess::read(&session, other_role).await? != ReceiptAccess::Ready {
         return Err(Failure::fixable("receipts are not enabled for this relay")
             .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
     }
 
-    // A command has no `wal_sender_timeout` that would shorten the interval.
-    let renewal_interval = renew_after(None);
+    // A running relay renews its SQL sessions sooner if its `wal_sender_timeout` is short. This command does not replicate, so it
+    // uses the default interval.
+    let wal_sender_timeout = None;
+    let renewal_interval = renew_after(wal_sender_timeout);
     let session = RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renewal_interval);
     Ok(Audit::new(session, &config.source))
 }
@@ -44,13 +47,17 @@ pub async fn accept(
 ) -> Result<(), Failure> {
     let mut accepted = Receipts::default();
     let now = Timestamp::now();
+    // The disposition is what each receipt records: the outcome, who decided it, and why.
     let disposition = Disposition::new(FinalOutcome::Accepted, Some(accepted_by), Some(reason));
     for row in rows {
         // The schema is left empty, because `row.table` is already a qualified name.
-        accepted.add_key(("", &row.table), row.key, row.created_at, &disposition, now);
+        let schema = "";
+        // `row.key` is the key under which the row's receipt is looked up, not its ordering key.
+        accepted.add_key((schema, &row.table), row.key, row.created_at, &disposition, now);
     }
 
-    // Store the receipts, and then take the rows off the stored list of unaccounted rows.
+    // `findings` gives access to the audit's stored results. Store the receipts, and then take the rows off the stored list of
+    // unaccounted rows.
     let audit_store = audit.findings().await?;
     receipts::insert(audit_store.session, audit_store.relay, accepted.batches()).await?;
     audit_store.remove_unaccounted(rows).await

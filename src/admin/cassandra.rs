@@ -56,6 +56,7 @@ fn setup_options(options: &InitOptions) -> Result<SetupOptions, Failure> {
     ])?;
     Ok(SetupOptions {
         create_table: options.create_table,
+        // `backfill` is `Some(false)` for `--existing skip`, and `None` if that option is not given.
         skip_existing: options.backfill == Some(false),
         prune: options.prune,
     })
@@ -66,6 +67,7 @@ pub fn script(cassandra: &CassandraConfig, options: &InitOptions) -> Result<Stri
     Ok(setup::script(cassandra, setup_options(options)?.create_table))
 }
 
+/// Runs `pgoutbox init`. Each step is reported to `observer` as a verb and the object that it applies to.
 pub async fn init(
     cassandra: &CassandraConfig,
     options: &InitOptions,
@@ -80,8 +82,8 @@ pub(super) async fn check(
     config: &Config,
     cassandra: &CassandraConfig,
 ) -> (Vec<Finding>, RowSample) {
-    let connected = match GroupConnection::open(cassandra).await {
-        Ok(connected) => connected,
+    let connection = match GroupConnection::open(cassandra).await {
+        Ok(connection) => connection,
         Err(failure) => {
             return (vec![Finding::from_failure("Cassandra", &failure)], RowSample::default());
         }
@@ -94,8 +96,10 @@ pub(super) async fn check(
         }
         Outcome::Error(failure) => Finding::from_failure(subject, &failure),
     };
-    let (checks, bucket_heads) = connected.all_checks(config).await;
+    // The checks list some of the buckets, and return the *head* of each: the location of its first listed row.
+    let (checks, bucket_heads) = connection.all_checks(config).await;
     let mut findings: Vec<Finding> = checks.into_iter().map(finding).collect();
+    // `keep` is the retention period. Its absence is only a note, because something else may delete the rows.
     if cassandra.keep.is_none() {
         let subject = format!("table `{}.{}`", cassandra.keyspace, cassandra.table);
         let message = "has no `retention`, so it grows forever unless its rows have a TTL or something else deletes them";
@@ -104,7 +108,7 @@ pub(super) async fn check(
     }
 
     // A failure to read the sample is ignored, because the checks above report it.
-    (findings, sample_rows(config, &connected.outbox, &bucket_heads).await.unwrap_or_default())
+    (findings, sample_rows(config, &connection.outbox, &bucket_heads).await.unwrap_or_default())
 }
 
 /// Reads and routes the rows that `bucket_heads` point to. Each head gives the offset of one row of a bucket.
@@ -115,17 +119,20 @@ async fn sample_rows(
 ) -> Result<RowSample, Failure> {
     let mut router = Router::new(config);
     let mut destinations = HashSet::new();
-    let mut recent = Vec::new();
+    let mut sampled_events = Vec::new();
     let configured_heads =
         bucket_heads.iter().filter(|head| outbox.config.topics.contains(&head.topic));
     for head in configured_heads.take(MAX_SAMPLED_BUCKETS) {
+        // A row whose UUID is not time-based has no offset, and cannot be delivered.
         let Some(offset) = head.offset else { continue };
         let bucket = Arc::new(Bucket {
             partition: head.partition,
             name: head.bucket.clone(),
-            // Stray rows lie outside the buckets that the relay is configured to read.
+            // The sample treats every bucket as a regular one, without checking that it matches the row's offset.
             is_stray: false,
         });
+        // The range excludes its start and includes its end, so it begins just before the head's time. `Projection::Rows` selects
+        // all the columns that an event needs.
         let offset_range = (Offset::before(offset.time()), offset);
         let row_limit = 1;
         let query = outbox.select(Projection::Rows, &head.topic, &bucket, offset_range, row_limit);
@@ -134,7 +141,8 @@ async fn sample_rows(
                 Row { id: RowId::new(offset, head.partition), bucket: Arc::clone(&bucket), cells };
             let extra_headers = None;
             let event = outbox.event(&head.topic, &row, extra_headers);
-            recent.push(event.clone());
+            sampled_events.push(event.clone());
+            // Cassandra has no transactions, so the router gets a placeholder.
             if let Routed::Deliver(event) = router.route(event, &Transaction::default()) {
                 destinations.insert((event.route, event.destination));
             }
@@ -143,7 +151,8 @@ async fn sample_rows(
 
     Ok(RowSample {
         destinations: destinations.into_iter().collect(),
-        recent: Some(Ok(recent)),
+        // These events are validated against the routes' schemas.
+        recent: Some(Ok(sampled_events)),
         ..RowSample::default()
     })
 }
@@ -158,8 +167,9 @@ pub async fn clean(
         Failure::configuration("`source.cassandra.retention` is not configured")
             .fix(format!("`{CLEAN} --keep 3d`"))
     })?;
-    let connected = GroupConnection::open(cassandra).await?;
-    // `held` describes the expired rows that must stay, because a reader has not processed them.
+    let connection = GroupConnection::open(cassandra).await?;
+    // `rows` counts the deleted rows. `held` describes the expired rows that must stay because a group has not processed them.
+    // The report counts those as `overdue`, and `by` names what prevents their deletion.
     let report = |CleanedTopic { topic, rows, held }| CleaningReport {
         table: format!("topic {topic}"),
         rows,
@@ -172,7 +182,7 @@ pub async fn clean(
         })),
         ..CleaningReport::default()
     };
-    Ok(retention::clean(&connected, keep, dry_run).await?.into_iter().map(report).collect())
+    Ok(retention::clean(&connection, keep, dry_run).await?.into_iter().map(report).collect())
 }
 
 /// The plan of `pgoutbox drop` for a group.
@@ -181,6 +191,7 @@ pub struct GroupDrop {
     teardown: Option<Teardown>,
     /// Why the drop must not proceed without `--force`.
     refusal: Option<Failure>,
+    /// What will be dropped and what will be kept, for `cli` to print.
     pub steps: Vec<DropStep>,
 }
 
@@ -199,9 +210,10 @@ impl GroupDrop {
                 "its consumers can resume from them; until they do, they hold back retention";
             steps.push(DropStep::Drop(
                 format!("the state and parked events of group {}", teardown.group.name),
-                // The step needs no statement, because `Teardown::execute` does the deletion.
+                // This field is the statement to execute. It is empty, because `Teardown::execute` does the deletion.
                 String::new(),
             ));
+            // The lock table is where consumer groups commit their offsets.
             steps.push(DropStep::Keep(
                 format!("its offsets in {}", cassandra.lock_table),
                 reason_to_keep.to_owned(),
@@ -213,7 +225,7 @@ impl GroupDrop {
     /// Fails if a relay is running or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        // The refusal's fix is worded so that the forced command completes it.
+        // The refusal's fix is an unfinished sentence that leads up to a command, so append `pgoutbox drop --force`.
         let fix = format!("{} `{DROP} --force`", failure.known_fix().unwrap_or_default());
         Err(failure.fix(fix))
     }

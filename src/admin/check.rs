@@ -1,6 +1,6 @@
 //! Implements `pgoutbox check`, which examines the source, the routes and the sinks, and returns all findings.
 //!
-//! `run` performs only the first of these groups of checks, and stops at the first error:
+//! `pgoutbox run` performs only the first of these groups of checks, and stops at the first error:
 //!
 //! | Checks | `run` | `check` |
 //! |---|---|---|
@@ -44,9 +44,11 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
         SourceConfig::Cassandra(source) => super::cassandra::check(config, source).await,
     };
 
+    // Add the warnings of `pgoutbox validate`, which also gets the column names of the sampled tables.
     let columns = sample.shapes.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
     let mut config_findings = super::validate::warnings(config, &Vec::from_iter(columns));
     if let Some(tls_files) = &config.http_tls {
+        // Building the endpoint's TLS configuration shows whether its certificate and key can be loaded.
         if let Err(failure) = server_config(tls_files) {
             config_findings.push(Finding::from_failure("HTTP endpoint", &failure));
         }
@@ -62,6 +64,7 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
 
 /// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.
 pub(super) fn check_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
+    // Warn of routes that can split up the events of an ordering key, and of invalid CloudEvents `source` attributes.
     key_order::split_key_warnings(config, shapes)
         .into_iter()
         .chain(cloudevents::invalid_sources(config))
@@ -77,10 +80,11 @@ async fn check_postgres(
     let mut session = None;
     for shard in config.selected_shards() {
         let (mut found, shard_session) = Box::pin(check_shard(&shard, &settings)).await?;
-        // Most findings are the same for all shards.
+        // Most findings are the same for all shards, so keep only the new ones.
         found.retain(|finding| !findings.contains(finding));
         findings.extend(found);
         session = shard_session;
+        // This shard could not connect, and the others use the same connection settings.
         if session.is_none() {
             break;
         }
@@ -94,11 +98,13 @@ async fn check_shard(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
-    // `Validate` checks the setup for future rows, so a missing column is an error even if rows in the WAL still have it.
+    // A starting relay tolerates a column that the table lacks, because the rows that wait in the WAL may still have it. The
+    // purpose `Validate` asks whether future rows can be delivered, so it reports such a column as an error.
     let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified_server_warning(settings));
-    // `members` describes the shards of the relay's set.
+    // Report the shards of the relay's set, its `members`, that are not running, and a `reshard` that has not finished. An
+    // advice is a problem with its fix.
     let set_status = members.status().unwrap_or_default();
     for advice in
         set_status.inactive_shards_advice().into_iter().chain(set_status.unfinished_reshard())
@@ -106,8 +112,8 @@ async fn check_shard(
         findings.push(Finding::from_advice("shards", advice));
     }
 
-    // The remaining checks are skipped for a shard that is not an active member of its set. They are also skipped without
-    // an SQL session, because the replication connection would only fail for the same reason.
+    // The remaining checks are skipped for a shard that is not an active member of its set. They are also skipped if the SQL
+    // session could not be opened: most need that session, and a replication connection would fail for the same reason.
     if !is_outside_set && let Some(session) = &session {
         let context = Context { config, settings, session };
         match config.source.mode {

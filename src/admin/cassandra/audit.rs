@@ -6,6 +6,9 @@
 //!
 //! A shard's *cursor* is the offset up to which it has read a topic. A resend request's *extension* holds the fields that
 //! earlier releases do not know, including `strays`: the offset ranges to read from stray buckets.
+//!
+//! `audit::settle` records rows as settled, so that later audits no longer list them. Times are grouped by their *minute*, a number
+//! that counts from 1970, and `Cursor::start(minute)` is the position before that minute's first row.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +30,7 @@ const MAX_RANGES_PER_REQUEST: usize = 5000;
 
 /// The result of an audit of a *group*, which is a relay with all its shards.
 pub struct GroupAudit {
-    /// The connection, through which the unread rows can be resent.
+    /// Requests the resends of the unread rows. Its field `connected` is the connection to Cassandra, which the audit uses too.
     pub resends: GroupResends,
     unread_rows: BTreeMap<StrayBucket, UnreadRows>,
 }
@@ -38,12 +41,14 @@ pub struct UnreadLine<'a> {
     #[serde(flatten)]
     pub bucket: &'a StrayBucket,
     pub rows: u64,
+    /// The time in the offset of the oldest unread row, or `None` if no row has a valid offset.
     pub oldest: Option<Timestamp>,
     /// Whether the bucket also has rows whose UUID is not time-based. They are not counted, and cannot be delivered.
     pub has_invalid_offsets: bool,
 }
 
 impl GroupAudit {
+    /// Connects, and finds every unread row.
     pub async fn run(config: &Config, cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let resends = GroupResends::open(config, cassandra).await?;
         Ok(Self {
@@ -92,7 +97,8 @@ impl GroupAudit {
             }
         }
 
-        // Fill the request, starting with the oldest minute. Each topic is read from its first such minute.
+        // Fill the request, starting with the oldest minute. `request.from` says where the resend starts to read each topic, which
+        // is the earliest minute in which that topic has a range.
         let extension = ResendExtension { only, ..ResendExtension::default() };
         let mut request =
             ResendRequest { asked_at: Timestamp::now(), extension, ..ResendRequest::default() };
@@ -102,7 +108,7 @@ impl GroupAudit {
             for range in &ranges {
                 request.from.entry(range.bucket.topic.clone()).or_insert(Cursor::start(minute));
             }
-            // The request ends one full minute after the end of this minute.
+            // The request selects only rows before `until`. This minute ends at `minute + 1`, and one more minute is added as a margin.
             request.until = Some(Cursor::start(minute + 2).time());
             request.extension.strays.extend(ranges);
         }
@@ -117,7 +123,9 @@ impl GroupAudit {
     /// the request, so a finished resend has read them.
     pub async fn settle_resent_rows(&mut self, request: &ResendRequest) -> Result<(), Failure> {
         for (_state_partition, progress, _last_request) in self.resends.read_shards().await? {
-            // An earlier release ignores the request's extension, which holds the ranges, so its resend does not count.
+            // The shard's last resend must be this request, which `asked_at` identifies, and must have finished every topic without
+            // being canceled. `is_extended` shows that the relay has read the extension with the ranges. An earlier release ignores the
+            // extension, and so ends the resend without sending these rows.
             let is_complete = progress.resend.is_some_and(|state| {
                 state.asked_at == request.asked_at
                     && state.is_extended
@@ -153,7 +161,8 @@ impl GroupAudit {
         Ok(count)
     }
 
-    /// Forgets the buckets that have no unread rows left, and runs a partial audit to update the stored result.
+    /// Forgets the buckets that have no unread rows left, and audits again to update the result that is stored in Cassandra.
+    /// The cheaper background mode, which stops at each bucket's first unread rows, is enough for that.
     async fn refresh(&mut self) -> Result<(), Failure> {
         self.unread_rows.retain(|_, rows| !rows.is_empty());
         audit::run(&self.resends.connected, AuditMode::Background).await.map(drop)

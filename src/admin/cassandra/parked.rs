@@ -10,14 +10,16 @@ use crate::relay::parked::{ParkedFilter, ParkedState};
 use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
 /// The metadata of one shard's parked events. Their column values are loaded on demand.
-pub struct ParkedEvents(ParkedIndex);
+pub struct ParkedEvents {
+    index: ParkedIndex,
+}
 
 impl ParkedEvents {
     /// Connects, and reads the parked events of the configured shard.
     pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         // The connection belongs to the configured consumer group, and `own_state` is this shard's part of its state.
-        let connected = GroupConnection::open(cassandra).await?;
-        Self::read_shard(&connected.own_state(), cassandra).await
+        let connection = GroupConnection::open(cassandra).await?;
+        Self::read_shard(&connection.own_state(), cassandra).await
     }
 
     /// Reads the parked events of the shard whose state is stored in the partition `shard`.
@@ -25,7 +27,7 @@ impl ParkedEvents {
         shard: &StatePartition,
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
-        ParkedIndex::read(shard, &cassandra.event_table).await.map(Self)
+        ParkedIndex::read(shard, &cassandra.event_table).await.map(|index| Self { index })
     }
 
     /// Lists up to `limit` events that match `filter` and are in one of `states`. If `after` is given, the list starts
@@ -38,17 +40,18 @@ impl ParkedEvents {
         limit: usize,
     ) -> Vec<ParkedEventSummary> {
         // A record's `fate` is its `ParkedState`.
-        let found = self.0.selected(filter).filter(|(place, record)| {
+        let found = self.index.selected(filter).filter(|(place, record)| {
             after.is_none_or(|after| *place > after) && states.contains(&record.fate)
         });
-        found.take(limit).map(|found| self.to_line(found)).collect()
+        found.take(limit).map(|found| self.summarize(found)).collect()
     }
 
     /// Loads the events that match `filter` with their column values, for `parked show`.
     pub async fn show(&self, filter: &ParkedFilter) -> Result<Vec<ParkedRow>, Failure> {
-        let lines: Vec<_> = self.0.selected(filter).map(|found| self.to_line(found)).collect();
+        let lines: Vec<_> =
+            self.index.selected(filter).map(|found| self.summarize(found)).collect();
         let places: Vec<_> = lines.iter().map(ParkedEventSummary::place).collect();
-        let events = self.0.load(&places).await?;
+        let events = self.index.load(&places).await?;
         Ok(lines
             .into_iter()
             .zip(events)
@@ -57,12 +60,14 @@ impl ParkedEvents {
     }
 
     /// Converts a stored record to its line in the command's output.
-    fn to_line(&self, (place, record): (Place, &ParkedRecord)) -> ParkedEventSummary {
-        let (schema, table) = self.0.table();
-        // These are the history of the event's failed deliveries, and the record of an operator's skip.
+    fn summarize(&self, (place, record): (Place, &ParkedRecord)) -> ParkedEventSummary {
+        // The summary uses PostgreSQL's terms for both backends. Its `schema` is the keyspace here.
+        let (schema, table) = self.index.table();
+        // `refusal` returns the history of the event's failed deliveries, or `None` if it has none.
         let rejection = record.refusal();
-        let skip = record.skip.as_ref();
         let rejection = rejection.as_ref();
+        // If an operator has skipped the event, this says who did so, when and why.
+        let skip = record.skip.as_ref();
         ParkedEventSummary {
             id: record.id.clone(),
             fate: record.fate,
@@ -72,6 +77,7 @@ impl ParkedEvents {
             event_type: None,
             schema,
             table,
+            // Cassandra has no LSNs. A place is the number of the page in which the relay read the row, and the row's index in it.
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
             committed_at: record.written_at,
@@ -115,6 +121,7 @@ fn display_columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
                 }
                 _ => None,
             };
+            // The value is complete, so no bytes are omitted.
             ParkedColumn { name: column.name.clone(), value, omitted_bytes: None }
         })
         .collect()

@@ -3,7 +3,7 @@
 //!
 //! Unless `--only` is given, a resend includes the *followers* of the selected events: the later events of their keys, so
 //! that each key ends on its newest event. A request's *extension* holds the options that earlier releases lack. A request
-//! is identified by the time at which it was made.
+//! is identified by `asked_at`, the time at which it was made.
 
 use std::collections::BTreeMap;
 
@@ -52,9 +52,11 @@ impl GroupResends {
         mut notes: Vec<String>,
     ) -> Result<ResendPlan<ResendRequest>, Failure> {
         let outbox = &self.connected.outbox;
+        // The forecast routes the selected events, and counts how many will be sent or omitted. Its `redirect` is the option
+        // `--to`.
         let mut forecast = ResendForecast::new(request.extension.to.clone());
-        // A resend to another destination (`--to`) omits the keys that have parked events. Any other resend parks its
-        // events behind them.
+        // A resend to another destination omits the keys that have parked events, so the forecast must know those keys. An ordinary
+        // resend omits nothing: it parks the resent events of such a key behind those that are already parked.
         if forecast.redirect.is_some() {
             self.omit_parked_keys(&mut forecast).await?;
         }
@@ -65,6 +67,7 @@ impl GroupResends {
             let event_count = 1;
             forecast.add(&mut router, &outbox.event(topic, row, extra_headers), event_count);
         };
+        // `count` scans the rows that the request would resend, and calls `visit` for each.
         let ResendCount { events, followers, keys } =
             count(&self.connected, &request, visit).await?;
         if events == 0 {
@@ -72,7 +75,8 @@ impl GroupResends {
             return Err(Failure::definite(notes.join("; ")));
         }
         if request.extension.only {
-            // Without the followers, compaction would keep an old event as the last record of its key.
+            // Fail if a destination is a compacted Kafka topic. Without the followers, compaction would keep an old event as the last
+            // record of its key.
             refuse_compacted(&self.config, &forecast).await?;
         }
         forecast.later_events = followers;
@@ -89,9 +93,10 @@ impl GroupResends {
     /// Tells `forecast` which keys have parked events in any shard.
     async fn omit_parked_keys(&self, forecast: &mut ResendForecast) -> Result<(), Failure> {
         let GroupConnection { outbox, registry, group } = &self.connected;
-        for relay in registry.relay_states(group) {
-            let index = ParkedIndex::read(&relay, &outbox.config.event_table).await?;
+        for state_partition in registry.relay_states(group) {
+            let index = ParkedIndex::read(&state_partition, &outbox.config.event_table).await?;
             let (keyspace, table) = index.table();
+            // A record's `fate` is its state. The index also has events in other states, such as dead letters.
             let parked = index.records.values().filter(|record| record.fate == ParkedState::Parked);
             for key in parked.filter_map(ParkedRecord::key) {
                 forecast.omit_parked_key(ordering_hash(&keyspace, &table, &key));
@@ -105,10 +110,10 @@ impl GroupResends {
         &self,
     ) -> Result<Vec<(StatePartition, Progress, Option<ResendRequest>)>, Failure> {
         let mut shards = Vec::new();
-        for relay in self.connected.registry.relay_states(&self.connected.group) {
-            let progress = self.connected.read_lease(&relay).await?.progress;
-            let request = ResendRequest::read(&relay).await?;
-            shards.push((relay, progress, request));
+        for state_partition in self.connected.registry.relay_states(&self.connected.group) {
+            let progress = self.connected.read_lease(&state_partition).await?.progress;
+            let request = ResendRequest::read(&state_partition).await?;
+            shards.push((state_partition, progress, request));
         }
         Ok(shards)
     }
@@ -117,10 +122,12 @@ impl GroupResends {
 impl ResendStore for GroupResends {
     type Request = ResendRequest;
 
+    /// Plans the resend that `options` select. Returns `None` if they have neither a filter nor `--all`.
     async fn plan(
         &self,
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
+        // In a Cassandra outbox, the topic takes the role of the aggregate type.
         let ResendOptions { ids, key, aggregate_type: topic, since, until, .. } = options;
         reject_postgres_options([
             ("--type", options.event_type.is_some()),
@@ -164,8 +171,8 @@ impl ResendStore for GroupResends {
                 continue;
             }
 
-            // Rows are stored in one bucket per minute, but a bucket can have a row of the next minute. So the search for
-            // the topic's first row starts one minute early.
+            // Rows are stored in one bucket per minute, but a bucket can have a row of the next minute. So the search for the topic's
+            // first row starts one minute early. Minutes count from 1970, and the range includes the current minute.
             let start_minute = earliest.map_or(0, |time| minute_of(time) - 1);
             let end_minute = minute_of(Timestamp::now()) + 1;
             let all_partitions = whole_partitions(0..outbox.config.partitions);
@@ -187,6 +194,7 @@ impl ResendStore for GroupResends {
         self.plan_request(request, notes).await.map(Some)
     }
 
+    /// Stores the request for every shard. Fails if a shard has not finished its previous resend.
     async fn apply(&self, request: &ResendRequest) -> Result<(), Failure> {
         let busy = || {
             Failure::definite("a resend is already in progress").fix(format!(
@@ -202,10 +210,10 @@ impl ResendStore for GroupResends {
 
         // The shards share the rate limit equally.
         let rate = request.rate.map(|rate| rate.div_ceil(self.connected.group.shards));
-        for (relay, _, previous) in shards {
+        for (state_partition, _, previous) in shards {
             let shard_request = ResendRequest { rate, ..request.clone() };
             // Nothing is stored if another command has replaced the previous request in the meantime.
-            let was_stored = shard_request.store(&relay, previous.as_ref()).await?;
+            let was_stored = shard_request.store(&state_partition, previous.as_ref()).await?;
             if !was_stored {
                 return Err(busy());
             }
@@ -213,6 +221,7 @@ impl ResendStore for GroupResends {
         Ok(())
     }
 
+    /// Returns the status of the most recent resend, combined over all shards.
     async fn latest(&self) -> Result<ResendStatus, Failure> {
         let shards = self.read_shards().await?;
         let request = shards
@@ -231,11 +240,14 @@ impl ResendStore for GroupResends {
             }
         }
 
+        // Some shards lack the request if `apply` was interrupted. Report that once the other shards have finished.
         if states.len() < shards.len() && states.iter().all(|state| state.ended_at.is_some()) {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
-        // A request with an extension stores its topics there. An earlier release finds none, and ends without sending.
+        // A request with an extension is stored with an empty `from`, and its topics are stored with the extension instead. A relay
+        // of an earlier release therefore finds no topics, and ends the resend without sending anything or setting `is_extended`. A
+        // forced cancellation also empties `from`, so canceled requests are excluded.
         if request.from.is_empty()
             && !request.is_canceled
             && states.iter().any(|state| state.ended_at.is_some() && !state.is_extended)
@@ -251,7 +263,9 @@ impl ResendStore for GroupResends {
             not_sent: state.not_sent,
             refused: state.refused,
             left_out: state.left_out,
+            // `stopped` counts the keys whose events could not all be resent, which includes the keys with a rejected event.
             stopped: state.stopped + state.rejected_keys.len() as u64,
+            // Only the PostgreSQL backend uses these two fields.
             started: None,
             cursor: None,
             waits: state.waits,
@@ -261,14 +275,18 @@ impl ResendStore for GroupResends {
         Ok(ResendStatus { events: request.events, is_canceled: request.is_canceled, progress })
     }
 
-    /// Cancels the resend in every shard. Returns a note on what becomes of the followers, if the resend has any.
+    /// Cancels the resend in every shard. The relays still send the followers of the keys that they have started, unless
+    /// `force` is set. Returns a note on that for the operator, or `None` if the resend has no followers.
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
         let mut is_canceled = false;
         let mut has_followers = false;
-        for (relay, progress, request) in self.read_shards().await? {
-            let unfinished = ResendRequest::read_unfinished(&relay, &progress).await?;
+        for (state_partition, progress, request) in self.read_shards().await? {
+            // Both values describe the same request. `stored` is the row as it is stored, which `cancel` needs for its compare-and-set.
+            // `unfinished` includes the extension, and is `None` if the shard has ended the resend.
+            let unfinished = ResendRequest::read_unfinished(&state_partition, &progress).await?;
             let (Some(stored), Some(unfinished)) = (request, unfinished) else { continue };
-            if stored.cancel(&relay, force).await? {
+            let was_still_stored = stored.cancel(&state_partition, force).await?;
+            if was_still_stored {
                 is_canceled = true;
             }
             if !unfinished.extension.only {
@@ -308,7 +326,9 @@ fn parse_time(text: &str) -> Result<Timestamp, Failure> {
         _ => zone.to_owned(),
     };
     let time = OffsetDateTime::parse(&format!("{date}T{}{seconds}{zone}", clock.trim()), &Rfc3339);
-    parse_duration(text).map(ago).or(time.ok().map(Timestamp::from)).ok_or_else(|| {
+    let absolute_time = time.ok().map(Timestamp::from);
+    let time_from_age = parse_duration(text).map(ago);
+    time_from_age.or(absolute_time).ok_or_else(|| {
         Failure::configuration(format!("`{text}` is not a time"))
             .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
     })

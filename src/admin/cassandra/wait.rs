@@ -18,7 +18,7 @@ use crate::relay::parked::{ParkedFilter, ParkedState};
 pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
     /// The connection to the outbox, and to the stored state of the *group*: the relays that share the outbox.
-    connected: GroupConnection,
+    connection: GroupConnection,
     /// The stored state of each shard to wait for.
     shards: Vec<StatePartition>,
 }
@@ -30,12 +30,12 @@ impl WrittenRows {
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
         let time = Timestamp::now();
-        let connected = GroupConnection::open(cassandra).await?;
+        let connection = GroupConnection::open(cassandra).await?;
         let shards = match config.shard_flag {
-            Some(_) => vec![connected.own_state()],
-            None => connected.registry.relay_states(&connected.group),
+            Some(_) => vec![connection.own_state()],
+            None => connection.registry.relay_states(&connection.group),
         };
-        Ok(Self { time, connected, shards })
+        Ok(Self { time, connection, shards })
     }
 }
 
@@ -44,12 +44,13 @@ impl DeliveryTarget for WrittenRows {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         let end = Cursor::at(self.time);
         let mut obstacle = None;
-        let cassandra = &self.connected.outbox.config;
-        for relay in &self.shards {
+        let cassandra = &self.connection.outbox.config;
+        for shard in &self.shards {
             // A shard stores its cursors in its lease row.
-            let topics = self.connected.read_lease(relay).await?.progress.topics;
+            let topics = self.connection.read_lease(shard).await?.progress.topics;
             let is_behind =
                 |name: &&String| topics.get(*name).is_none_or(|topic| topic.cursor < end);
+            // The relay deliberately reads rows only once they are this old, so that slow writes have time to arrive.
             let delay = show_duration(cassandra.delay);
             let behind = cassandra.topics.iter().find(is_behind);
             if obstacle.is_none()
@@ -64,7 +65,7 @@ impl DeliveryTarget for WrittenRows {
             // Parked events are read after the cursors. A cursor passes an event only once it is delivered or parked, so
             // this order misses none.
             let all = ParkedFilter { all: true, ..ParkedFilter::default() };
-            let stored = ParkedEvents::read_shard(relay, cassandra).await?;
+            let stored = ParkedEvents::read_shard(shard, cassandra).await?;
             let undelivered_states = [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
             let start_after = None;
             let limit = usize::MAX;
@@ -75,8 +76,8 @@ impl DeliveryTarget for WrittenRows {
             }
         }
 
-        // The last audit may have found rows that are stored where the relay never reads.
-        let last_audit = self.connected.last_audit_result().await?;
+        // Fail if the last audit has found stray rows. The relay does not read those, so waiting would not deliver them.
+        let last_audit = self.connection.last_audit_result().await?;
         if let Some(failure) = last_audit.and_then(|unread| unread.failure()) {
             return Err(failure);
         }

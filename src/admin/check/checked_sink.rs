@@ -11,6 +11,7 @@ pub(super) struct CheckedSink<'a> {
     /// How findings name the sink, such as "sink `events`".
     pub(super) subject: String,
     pub(super) sampled_destinations: Vec<Destination>,
-    /// The sampled destinations that need no queue, because only routes with `unroutable: drop` lead to them.
+    /// The sampled RabbitMQ destinations that need not be bound to a queue. Every route that leads to them has `unroutable:
+    /// drop`, which discards a message that reaches no queue.
     pub(super) optional_destinations: Vec<Destination>,
 }

@@ -10,6 +10,7 @@ pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {
     for (number, route) in (1..).zip(&config.routes) {
         let mut attributes = route.message.cloudevents.iter().flat_map(|it| &it.attributes);
         let Some(source) = attributes.find(|it| it.name == "source") else { continue };
+        // Build an example value, by replacing each placeholder of the template with fixed text.
         let example = source.value.parts.iter().map(|part| match part {
             TemplatePart::Literal(text) => text.as_str(),
             // This stand-in is valid anywhere, even in a scheme or as the hex digits after a `%`.
@@ -34,11 +35,17 @@ fn is_uri_reference(text: &str) -> bool {
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
     };
     let first_segment = text.split(['/', '?', '#']).next().unwrap_or_default();
+    // A colon in the first segment is allowed only as the end of a scheme.
+    let has_valid_scheme_or_none =
+        first_segment.split_once(':').is_none_or(|(scheme, _)| is_scheme(scheme));
+    let has_valid_escapes = text.split('%').skip(1).all(starts_with_hex_pair);
+    let has_at_most_one_fragment = text.matches('#').count() < 2;
+
     !text.is_empty()
         && text.chars().all(is_legal)
-        && text.split('%').skip(1).all(starts_with_hex_pair)
-        && text.matches('#').count() < 2
-        && first_segment.split_once(':').is_none_or(|(scheme, _)| is_scheme(scheme))
+        && has_valid_escapes
+        && has_at_most_one_fragment
+        && has_valid_scheme_or_none
 }
 
 #[cfg(test)]

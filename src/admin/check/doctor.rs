@@ -1,4 +1,4 @@
-//! Runs the PostgreSQL checks that `pgoutbox check` adds to the preflight of `run`. They look for problems that do not keep
+//! Runs the PostgreSQL checks that `pgoutbox check` adds to the preflight of `pgoutbox run`. They look for problems that do not keep
 //! a relay from starting, and that would often come to light only during an outage.
 //!
 //! Each check has a timeout. One that fails or times out becomes a warning, and the others still run.
@@ -37,18 +37,20 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
 pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![check_replication_connection(context).await];
+    // Override only the statement timeout, so that the server also abandons a check that takes too long.
     let limits = Limits::INHERITED.with_statement(CHECK_TIMEOUT);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
     {
-        // The message reads "is not checked".
-        findings.push(Finding::not_checked("server", "is", &failure));
+        findings.push(not_checked_warning("server", &failure));
         return findings;
     }
 
     run_check(&mut findings, "role", role::check(context)).await;
     run_check(&mut findings, "retention of WAL", wal::check_retention(context, slot)).await;
+    // This checks the configured path of the disk volume that holds the WAL.
     run_check(&mut findings, "volume of WAL", wal::check_volume_path(context)).await;
     run_check(&mut findings, "outage settings", outage::check(context)).await;
+    // This checks whether logical decoding spills transactions to disk.
     run_check(&mut findings, "decoding", spill::check(context)).await;
     run_check(&mut findings, "failover", failover::check(context, slot)).await;
     run_check(&mut findings, "tables", table::check(context)).await;
@@ -72,9 +74,11 @@ pub(super) async fn check_polling_mode(context: &Context<'_>) -> Vec<Finding> {
 
 /// Runs the remaining checks, which are the same in both source modes.
 pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
+    // Warn if a polling relay is configured to filter by replication origin, which only the WAL records.
     let mut findings = Vec::from_iter(origin::ignored_filter_warning(&context.config.source));
     run_check(&mut findings, "time zone", local_time::check(context)).await;
     run_check(&mut findings, "cleaning", cleaning::check(context)).await;
+    // This looks for rows whose status column has neither the `unsent` nor the `sent` value.
     run_check(&mut findings, "status values", other_status::check(context)).await;
     run_check(&mut findings, "receipts", receipts::check(context)).await;
     run_check(&mut findings, "schedule", schedule::check(context)).await;
@@ -88,7 +92,8 @@ pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
     let timeout = context.config.source.wal_sender_timeout;
     let subject = "replication connection";
 
-    // Pgpool-II would pass the test below, but cannot forward the replication stream. Only it answers this command.
+    // A replication connection through Pgpool-II would open, but could not carry the stream. So detect Pgpool-II first, with a
+    // command that PostgreSQL itself rejects.
     let is_pgpool = context
         .session
         .query_text_rows("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
@@ -99,7 +104,7 @@ pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
         return Finding::from_failure(subject, &pooler_failure);
     }
 
-    // This needs no timeout of its own, because it takes at most a few times the connection's timeout.
+    // Connect, and run `IDENTIFY_SYSTEM`. This needs no `CHECK_TIMEOUT`, because the connection's own timeout limits each step.
     let connecting = tokio::task::spawn_blocking(move || {
         Connection::connect(&settings, "pgoutbox check", timeout)?.identify()
     });
@@ -108,6 +113,7 @@ pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
             Finding::ok(subject, format!("system {system_identifier}, timeline {timeline}"))
         }
         Ok(Err(failure)) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
+            // A remedy is a fix as data, which is later worded for the platform that hosts the server.
             let remedy = Remedy::GrantReplication(context.settings.user.clone());
             Finding::from_failure(subject, &failure).remedy(remedy)
         }
@@ -124,6 +130,12 @@ async fn run_check(
 ) {
     match with_timeout(CHECK_TIMEOUT, check).await {
         Ok(found) => findings.extend(found),
-        Err(failure) => findings.push(Finding::not_checked(subject, "is", &failure)),
+        Err(failure) => findings.push(not_checked_warning(subject, &failure)),
     }
+}
+
+/// Returns the warning that `subject` "is not checked" because of `failure`.
+fn not_checked_warning(subject: &str, failure: &Failure) -> Finding {
+    let verb = "is";
+    Finding::not_checked(subject, verb, failure)
 }

@@ -14,17 +14,18 @@ use crate::report::finding::Finding;
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     // Without the table `pgoutbox.relay`, no slot is known to belong to a relay.
-    let [(_name, relay_table), _] = store::table_states(session).await?;
+    let [(_name, relay_table), _parked_table] = store::table_states(session).await?;
     if relay_table == TableState::Missing {
         return Ok(Vec::new());
     }
 
-    // This relay's own slot is abandoned too if the relay polls. It may have been killed while it was switching modes.
+    // A relay that reads the WAL needs its slot, even if it is stopped at the moment. A polling relay does not, so its own slot
+    // counts as abandoned. Such a slot can remain if the relay was killed while it was switching to polling.
     let reads_wal = config.source.mode == SourceMode::Wal;
     let needed_slot = if reads_wal { config.source.slot.as_ref() } else { None };
     let mut abandoned_slots = InactiveSlot::all_except(session, needed_slot).await?;
 
-    // The other shards of this relay's set are reported by another check.
+    // Leave out the slots of the other shards in this relay's set, because `pgoutbox check` reports inactive shards separately.
     let set_name = config.source.sharding.set_name.as_deref().unwrap_or_default();
     let Members(shards) = Members::read(session, set_name).await?;
     abandoned_slots.retain(|abandoned| {
@@ -47,7 +48,8 @@ impl InactiveSlot {
             "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
             show_bytes(*retained_bytes as f64)
         );
-        // The fix names an administrator, unless the relay's role may remove the slot's stored state too.
+        // `pgoutbox drop` also deletes the slot's rows in `pgoutbox.relay`, and `may_drop` says whether the connected role may do
+        // that. If not, the suggested command gets a placeholder for an administrator's connection URL.
         let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
         let drop = DROP.with_args(["--slot", slot].iter().chain(admin));
         Finding::warning(format!("slot `{slot}`"), message)

@@ -35,7 +35,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 /// Returns one note for all tables without `retention`. It is not a warning, because the application may delete the rows
 /// itself.
 fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
-    // A table for which the relay is configured to report a `DELETE` is append-only by choice, and cannot have `retention`.
+    // Each table has a policy for the `DELETE`s that the relay sees. Any policy but `Ignore` declares that rows must never be
+    // deleted. Such a table grows on purpose and cannot have `retention`, so it gets no note.
     let mut growing = tables.iter().filter(|table| {
         table.retention.is_none() && table.policy_for(Operation::Delete) == OnOperation::Ignore
     });
@@ -53,7 +54,7 @@ fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
     Some(Finding::ok(subject, message).fix(fix))
 }
 
-/// Reports how retention removes the table's old rows, or why it cannot.
+/// Reports how retention removes the table's old rows, or why it cannot. Returns `None` if the table does not exist.
 async fn check_retention(
     context: &Context<'_>,
     table: &TableConfig,
@@ -61,20 +62,21 @@ async fn check_retention(
 ) -> Result<Option<Finding>, Failure> {
     let Context { config, settings, session } = context;
     let subject = format!("table `{}`", TableName::from(table));
+    // Look up the table as the cleaner would, which gives its retention period (`keep`) and the method of removing its rows.
     let described = CleanedTable::describe(session, &config.source, table, retention).await;
-    let cleaned = match described {
-        Ok(Some(cleaned)) => cleaned,
+    let table_to_clean = match described {
+        Ok(Some(table_to_clean)) => table_to_clean,
         // The table does not exist, which the check of the publication reports.
         Ok(None) => return Ok(None),
         Err(failure) => return Ok(Some(Finding::from_failure(subject, &failure))),
     };
     // The relay's role needs the privileges to remove the rows.
-    if let Err(failure) = cleaned.require_privileges(settings) {
+    if let Err(failure) = table_to_clean.require_privileges(settings) {
         return Ok(Some(Finding::from_failure(subject, &failure)));
     }
 
-    let keep = show_duration(cleaned.keep);
-    Ok(Some(match cleaned.method {
+    let keep = show_duration(table_to_clean.keep);
+    Ok(Some(match table_to_clean.method {
         CleaningMethod::Delete => {
             Finding::ok(subject, format!("published rows are deleted once they are {keep} old"))
         }
@@ -98,8 +100,10 @@ async fn check_future_partitions(
     table: &TableName,
 ) -> Result<Option<Finding>, Failure> {
     let Some(missing) = MissingPartitions::find(context.session, table).await? else {
-        // The table does not have the daily partitions that `init` creates. Other partitioning may need a warning.
-        return Ok(live::partitioning(context.session, table).await?.warning(table));
+        // The table does not have the daily partitions that `init` creates, so the relay does not maintain its partitions. Read its
+        // partitioning from the catalog, and warn if it has only a default partition.
+        let partitioning = live::partitioning(context.session, table).await?;
+        return Ok(partitioning.warning(table));
     };
     let subject = format!("partitions of `{table}`");
     let is_tomorrow_missing = missing.tomorrow;
@@ -111,6 +115,7 @@ async fn check_future_partitions(
         return Ok(Some(Finding::ok(subject, message)));
     }
 
+    // PostgreSQL cannot create tomorrow's partition while the default partition has rows of that day.
     if let Some(blocked) = blocked_by_default_partition(context, table, &subject).await? {
         return Ok(Some(blocked));
     }

@@ -20,7 +20,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     for _ in 0..SAMPLE_COUNT {
         let before = unix_seconds();
         let row = context.session.query_one("reading the server's clock", NOW, &[]).await?;
-        readings.push([before, row.get(0), unix_seconds()]);
+        let server_time: f64 = row.get(0);
+        let after = unix_seconds();
+        readings.push([before, server_time, after]);
     }
 
     // The reading with the shortest round trip is the most precise.
@@ -69,13 +71,17 @@ mod tests {
 
     #[test]
     fn a_small_skew_or_a_slow_response_gets_no_warning() {
+        // The server's time is exactly midway between the two local times.
         assert_severity(100.0, 100.1, 100.2, Level::Ok);
+        // The server seems 2.4 s ahead of the midpoint, but a round trip of 5 s leaves an uncertainty of 2.5 s.
         assert_severity(100.0, 104.9, 105.0, Level::Ok);
+        // The skew is exactly 0.9 s, which is below the limit.
         assert_severity(100.0, 100.9, 100.0, Level::Ok);
     }
 
     #[test]
     fn a_skew_beyond_the_round_trip_gets_a_warning() {
+        // The midpoint of the local times is 100.1, which is 4.9 s before the server's time.
         let ahead = assert_severity(100.0, 105.0, 100.2, Level::Warning);
         assert!(ahead.starts_with("the server clock is 4.9 s ahead of"), "{ahead}");
         let behind = assert_severity(100.0, 97.0, 100.0, Level::Warning);

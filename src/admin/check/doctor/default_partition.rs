@@ -18,9 +18,9 @@ FROM pg_partitioned_table
 JOIN pg_attribute ON attrelid = partrelid AND attnum = partattrs[0]
 WHERE partrelid = to_regclass($1) AND partdefid <> 0";
 
-/// Returns a warning if rows in the default partition keep `init` from creating tomorrow's partition, or if the role lacks
-/// the privilege to rule that out. Call it only if that partition is missing.
-/// `subject` is the text by which the finding names the table.
+/// Returns a warning if rows in the default partition keep `pgoutbox init` from creating tomorrow's partition. It also
+/// warns if the relay's database role may not read the table to look for such rows. Call it only if tomorrow's partition is
+/// missing. `subject` is the text by which the finding names the table.
 pub(super) async fn blocked_by_default_partition(
     context: &Context<'_>,
     table: &TableName,
@@ -34,12 +34,14 @@ pub(super) async fn blocked_by_default_partition(
     };
     let [partition, key, since, until] = [0_usize, 1, 2, 3].map(|index| row.get::<_, &str>(index));
 
-    // The rows are counted through the parent table, because the relay's role has no privileges on partitions.
+    // The rows are counted through the parent table, because the relay's role has no privileges on partitions. Tomorrow has no
+    // partition, so all of its rows are in the default partition.
     let since = literal(since);
     let until = literal(until);
     let from_where = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
     let count =
         session.query_one(&error_context, &format!("SELECT count(*) {from_where}"), &[]).await;
+    // The cause completes the sentence in `message` below.
     let cause = match count.map(|row| row.get::<_, i64>(0).unsigned_abs()) {
         Ok(0) => return Ok(None),
         Ok(count) => {

@@ -19,7 +19,8 @@ use crate::report::finding::Remedy;
 ///
 /// 1. `synchronized_standby_slots`, which is NULL before PostgreSQL 17.
 /// 2. The slot of each connected standby, or an empty name if it has none. A standby is a walsender that serves neither a
-///    logical slot nor a WAL archive or backup. Without `pg_read_all_stats` its state is hidden, but its slot is not.
+///    logical slot nor a WAL archive or backup. A role without `pg_read_all_stats` cannot see whether a walsender is
+///    `streaming`, so one that uses a physical slot counts too.
 /// 3. Whether a physical slot has a `catalog_xmin`, which it has only while its standby has a logical slot.
 const STANDBYS: &str = "\
 SELECT current_setting('synchronized_standby_slots', true),
@@ -53,23 +54,28 @@ pub(super) async fn check(
     let row = session.query_one("listing standbys", STANDBYS, &[]).await?;
     let standby_slots: Vec<String> = row.get(1);
     let standby_has_logical_slot: bool = row.get(2);
+    // Detect the cluster manager or hosting service that runs the server, if any.
     let managed = ManagedServer::detect(session).await?;
     let manager = managed.as_ref().map(|managed| managed.platform);
 
-    // Query the other hosts of the connection URL for their copies of the slot.
+    // Query the other hosts of the connection URL for their copies of the slot. A stale copy is the slot that a former primary
+    // has kept. This check only reports those.
     let drop_stale_copies = false;
     let copies = standbys::check_slot_copies(session, settings, name, drop_stale_copies).await?;
+    // `Primary` means that the host is a second primary. That is then the only problem to report.
     if copies.iter().any(|it| it.copy == SlotCopy::Primary) {
         return Ok(copies.iter().filter_map(split_brain).collect());
     }
 
+    // `Unknown` means that the host did not answer as a standby of this server.
     let no_standby_answered = copies.iter().all(|it| it.copy == SlotCopy::Unknown);
     let is_copied = if no_standby_answered {
-        // This is the only evidence left, although that logical slot may be a different one.
+        // The primary can tell only that a standby has some logical slot. Assume that it is a copy of the relay's slot.
         standby_has_logical_slot
     } else {
         copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown))
     };
+    // These managers can copy a slot even if it is not a failover slot.
     let is_copied_by_manager = is_copied
         && matches!(manager, Some(HostingPlatform::Patroni | HostingPlatform::CloudNativePg));
     let synchronized_standby_slots: Option<&str> = row.get(0);
@@ -117,6 +123,7 @@ fn split_brain(server: &StandbySlot) -> Option<Finding> {
 fn copy_finding(name: &str, standby: &StandbySlot) -> Finding {
     let subject = format!("slot `{name}`");
     let server = &standby.server;
+    // `failover_problem` gives a cause and a fix if promoting this standby is known to lose the slot.
     match (standby.failover_problem(name), standby.copy) {
         (Some(Advice { cause, fix }), _) => {
             Finding::warning(subject, format!("is not synchronized: {cause}")).fix(fix)

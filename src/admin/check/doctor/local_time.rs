@@ -15,8 +15,13 @@ const CREATED_AT: &str = "created_at";
 
 /// Returns the database's default time zone, or no row if its offset from UTC is zero all year.
 ///
-/// This SQL session is set to UTC, so the fallback is `reset_val`, its zone at login. That value includes the settings of
-/// the relay's role, which the application does not share, so the database's own setting takes precedence.
+/// The query estimates the zone of the application's sessions. It cannot use the current setting, because the relay sets its own
+/// SQL sessions to UTC. It takes the first of these that exists:
+///
+/// 1. The setting for all roles (`setrole = 0`) in this database, or else in all databases (`setdatabase = 0`).
+/// 2. `reset_val`, the zone that this session had at login. It comes last because it may be specific to the relay's role.
+///
+/// The final condition compares the zone with UTC in each month of the next year, to account for daylight saving time.
 const LOCAL_ZONE: &str = "\
 SELECT name FROM coalesce(
     (SELECT split_part(setting, '=', 2)
@@ -28,7 +33,8 @@ SELECT name FROM coalesce(
 WHERE EXISTS (SELECT FROM generate_series(now(), now() + interval '1 year', '1 month') AS moment
               WHERE moment AT TIME ZONE name <> moment AT TIME ZONE 'UTC')";
 
-/// Returns a row if column `$3` of table `$1.$2` is a `timestamp`, unless its default converts to UTC.
+/// Returns a row if column `$3` of table `$1.$2` is a `timestamp`, unless its default converts to UTC. The regular
+/// expression recognizes such a default by a quoted zone name like `'UTC'` or `'Etc/GMT'`.
 const HOLDS_LOCAL_TIME: &str = "\
 SELECT FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -80,9 +86,9 @@ async fn holds_local_time(
     table: &TableName,
     column: &str,
 ) -> Result<bool, Failure> {
-    let doing = format!("reading the type of `{column}` in `{table}`");
+    let error_context = format!("reading the type of `{column}` in `{table}`");
     let row = session
-        .query_opt(&doing, HOLDS_LOCAL_TIME, &[&table.schema, &table.table, &column])
+        .query_opt(&error_context, HOLDS_LOCAL_TIME, &[&table.schema, &table.table, &column])
         .await?;
     Ok(row.is_some())
 }
@@ -97,6 +103,7 @@ async fn time_zone_fix(
     let quoted = escape_identifier(column);
     let alter = format!("ALTER TABLE {} ALTER COLUMN {quoted}", table.sql());
     let write_utc = format!("`{alter} SET DEFAULT (now() AT TIME ZONE 'UTC')`");
+    // `partitioned_by` returns `Some` if the column is in the partition key of the table or of one of its partitions.
     Ok(match partitioned_by(session, table, column).await? {
         Some(_) => {
             format!("the type of a partition key cannot change, so write UTC to it: {write_utc}")

@@ -23,26 +23,30 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(Vec::new());
     }
 
+    // Describe the configured tables, and no others.
     let extra_table_oids = Vec::new();
     let catalog = Catalog::read(session, source, extra_table_oids).await?;
     let began = Instant::now();
-    // Another check reports an unreadable state.
+    // Read the stored state of every relay in the database. A failure is ignored here, because another check reports it.
     let relays = StoredState::all(session).await.unwrap_or_default();
     let mut findings = Vec::new();
     for table in catalog.tables.values() {
         if began.elapsed() >= SCAN_TIME_BUDGET {
             break;
         }
-        // `other_status` finds the table's rows with such a status, and words the fix.
+        // An `OtherStatus` is the search for a table's rows that are neither `unsent` nor `sent`. There is none unless those values
+        // are configured for the table's status column.
         let Some(other_status) = OtherStatus::of(table) else { continue };
         if !table.may_select() {
             continue;
         }
 
-        // Include the rows that had another status, and were set to `unsent` too late for a relay to send them.
+        // An operator may have reset such a row to `unsent` after a relay had passed over it. That relay will not send the row, so
+        // the search must include it too. Each relay's state supplies an SQL condition for these rows, if it can have any.
         let reset_rows =
             relays.iter().filter_map(|relay| relay.current_state()?.reset_rows_sql(table));
         let other_status = other_status.with_reset_rows(reset_rows);
+        // `describe` scans the table, and returns a phrase about the rows that it has found, or `None` if there are none.
         if let Some(rows) = other_status.describe(session).await? {
             let message = format!("has {rows}; they may be undelivered, so retention keeps them");
             let subject = format!("table `{}`", table.name);

@@ -24,10 +24,13 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     // A slot that the relay took over from another client has no recorded creation time.
     let is_adopted_slot = view.slot.is_some() && view.stored.row.created_at.is_none();
     let budget_warning = match config.source.wal_budget {
+        // The default, `auto`, disables the budget for an adopted slot. Parking advances the slot past undelivered events, which
+        // the previous client would miss if the migration were rolled back.
         WalBudget::Auto if is_adopted_slot => Some(
             Finding::warning("`wal_budget`", "is off for an adopted slot, so a broker outage retains all WAL")
                 .fix("once the migration is final, set `source.postgres.wal_budget: 1GiB`; `off` keeps a rollback safe"),
         ),
+        // The conversion fails for -1, so a slot without a limit gets no warning.
         WalBudget::Bytes(bytes) if u64::try_from(limit).is_ok_and(|limit| bytes > limit / 2) => {
             let message = format!(
                 "is more than half of `max_slot_wal_keep_size` ({}), so the slot may be lost before parking releases it",
@@ -39,6 +42,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     };
     let mut findings = Vec::from_iter(budget_warning);
 
+    // With `on_slot_lost: recover`, every table must allow a complete and ordered backfill. `table_obstacle` returns the reason
+    // why a table does not, such as a missing privilege or identity column.
     if config.source.recovers_lost_slot && view.has_usable_slot() {
         let backfill_obstacle =
             view.catalog.tables.values().find_map(|table| table_obstacle(table, &settings.user));

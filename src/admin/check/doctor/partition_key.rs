@@ -11,8 +11,11 @@ use crate::report::finding::Finding;
 
 /// Finds the topmost table in the partition tree of `$1.$2` that has column `$3` in its partition key.
 ///
-/// A key column has an internal dependency on its table, even if it appears only in an expression. Columns are matched by
-/// name, because their numbers differ between partitions. Unlike `pg_partition_tree`, this locks no table.
+/// The query recognizes a key column in `pg_depend`, where PostgreSQL records an internal dependency (`deptype = 'i'`) of the
+/// column on its whole table (`refobjsubid = 0`). That also finds a column that the key uses only within an expression.
+///
+/// Columns are matched by name, because their numbers differ between partitions. The query walks `pg_inherits` itself, because
+/// `pg_partition_tree` would lock the tables.
 const PARTITIONED_BY: &str = "\
 WITH RECURSIVE tree (relid, level) AS (
     SELECT class.oid, 0
@@ -39,6 +42,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     }
 
     for table in &publication::configured_tables(session, &config.source).await? {
+        // The setting `mark` configures the table's status column.
         let Some(mark) = &table.mark else { continue };
         let name = TableName::from(table);
         let column = &mark.column;
@@ -59,8 +63,9 @@ pub(super) async fn partitioned_by(
     table: &TableName,
     column: &str,
 ) -> Result<Option<String>, Failure> {
-    let doing = format!("reading the partition keys of `{table}`");
-    let row =
-        session.query_opt(&doing, PARTITIONED_BY, &[&table.schema, &table.table, &column]).await?;
+    let error_context = format!("reading the partition keys of `{table}`");
+    let row = session
+        .query_opt(&error_context, PARTITIONED_BY, &[&table.schema, &table.table, &column])
+        .await?;
     Ok(row.map(|row| row.get(0)))
 }

@@ -19,21 +19,23 @@ const MAX_LISTED_TABLES: usize = 5;
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
+    // A relay without a configured slot stores no state, and so no receipts.
     let Some(slot) = &source.slot else { return Ok(Vec::new()) };
     let wants_receipts = schema::is_wanted(source);
     if !wants_receipts {
         return Ok(Vec::new());
     }
 
-    // Another check reports an unreadable state.
+    // A failure to read the relay's stored state is ignored here, because another check reports it.
     let stored = StoredState::read(session, slot).await.unwrap_or_default();
-    // There is no current state if a release with an older state format has run since it was written.
+    // `current_state` is `None` if the state is out of date, because an older release that does not maintain it has run since.
     let state = stored.as_ref().and_then(StoredState::current_state);
     // `registry.receipts` is set once the relay has begun to store receipts.
     let expects_receipts = state.is_some_and(|state| state.registry.receipts.is_some());
 
-    // Check that the connected role (`None`) can write receipts.
-    let access = ReceiptAccess::read(session, None).await?;
+    // Without another role to ask about, this checks whether the connected role can write receipts.
+    let other_role = None;
+    let access = ReceiptAccess::read(session, other_role).await?;
     if expects_receipts && matches!(access, ReceiptAccess::Denied | ReceiptAccess::ReadOnly) {
         let role = &context.settings.user;
         let problem =
@@ -43,6 +45,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         ]);
     }
     if access != ReceiptAccess::Ready {
+        // A publication such as one `FOR ALL TABLES` would include the receipt tables, and break a subscriber that lacks them.
+        // `pgoutbox init` then creates those tables only with `receipts: on`.
         let why = match schema::obstructing_publication(session, source).await? {
             Some(name) => format!(
                 "a subscriber of publication `{name}` would stop at the new tables; see `receipts: on`"
@@ -57,11 +61,13 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(Vec::new());
     };
     let status = AuditStore { session, relay: stored.set_name() }.status(state).await?;
+    // Unaccounted rows are processed rows without a receipt. If there are any, report only that problem and its fix.
     if let Some(advice) = status.unaccounted_rows_advice() {
         return Ok(vec![Finding::from_advice(SUBJECT, advice)]);
     }
     let Some(summary) = status.summary() else {
-        // There is no summary while nothing is audited. `origin: none` omits the rows that logical replication has written.
+        // There is no summary while nothing is audited. With `origin: none`, the relay skips the rows that logical replication has
+        // written. The audit could not tell those from lost events, so it does not run.
         let why = match source.origin {
             Origin::None => {
                 "are stored but not audited: with `origin: none`, some rows are not events"

@@ -12,8 +12,8 @@ use crate::primitives::unit::{show_duration, show_seconds};
 use crate::report::finding::Finding;
 
 /// Returns whether the role can see other sessions, its own and the database's connection limits, the seconds until its
-/// password expires, and two timeouts in milliseconds.
-const ROLE: &str = "\
+/// password expires, and `wal_sender_timeout` and `tcp_user_timeout` in milliseconds.
+const ROLE_ATTRIBUTES_QUERY: &str = "\
 SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
        role.rolconnlimit,
        database.datconnlimit,
@@ -34,7 +34,7 @@ const EXPIRY_WARNING_SECONDS: f64 = 30.0 * 86_400.0;
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session } = context;
-    let row = session.query_one("reading role attributes", ROLE, &[]).await?;
+    let row = session.query_one("reading role attributes", ROLE_ATTRIBUTES_QUERY, &[]).await?;
     let may_monitor = row.get(0);
     let connection_limits = [row.get(1), row.get(2)];
     let expires_in = row.get(3);
@@ -46,11 +46,13 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         findings.push(Finding::ok(subject, "has the privileges required for slot monitoring"));
     }
 
-    let timeout = |column| Duration::from_millis(row.get::<_, i64>(column).unsigned_abs());
+    let timeout_in_column =
+        |column| Duration::from_millis(row.get::<_, i64>(column).unsigned_abs());
     // The configuration can override the server's value for the relay's connection.
-    let wal_sender = config.source.wal_sender_timeout.unwrap_or_else(|| timeout(4));
+    let server_wal_sender_timeout = || timeout_in_column(4);
+    let wal_sender = config.source.wal_sender_timeout.unwrap_or_else(server_wal_sender_timeout);
     findings.extend(wal_sender_timeout_warning(wal_sender));
-    let tcp_user_timeout = timeout(5);
+    let tcp_user_timeout = timeout_in_column(5);
     findings.extend(tcp_user_timeout_warning(tcp_user_timeout, settings));
     Ok(findings)
 }
@@ -123,7 +125,7 @@ fn wal_sender_timeout_warning(timeout: Duration) -> Option<Finding> {
             "the server does not detect a crashed or unreachable relay, so the slot stays active \
              until TCP times out"
         }
-        // The relay sends four status updates per timeout, so only a stall can exceed it.
+        // The relay adapts to a short timeout by sending four status updates within it, so the only risk is a stall.
         1..5_000 => {
             "a host or network stall of that length ends the session, and all in-flight events \
              are redelivered"
@@ -156,6 +158,9 @@ fn tcp_user_timeout_warning(timeout: Duration, settings: &Settings) -> Option<Fi
 mod tests {
     use super::*;
 
+    /// PostgreSQL's value for a role or database without a connection limit.
+    const UNLIMITED: i32 = -1;
+
     /// Asserts that a role with these attributes gets exactly these fixes.
     #[track_caller]
     fn assert_fixes(
@@ -175,12 +180,34 @@ mod tests {
 
     #[test]
     fn each_limit_has_its_own_fix() {
-        // The arguments are whether the role may monitor, the two connection limits, and the password's remaining seconds.
-        assert_fixes(true, [-1, -1], None, &[]);
-        assert_fixes(true, [6, -1], Some(1e9), &[]);
-        assert_fixes(false, [-1, -1], None, &["`GRANT pg_monitor TO \"relay\"`"]);
-        assert_fixes(true, [3, -1], None, &["`ALTER ROLE \"relay\" CONNECTION LIMIT -1`"]);
-        assert_fixes(true, [-1, 0], None, &["`ALTER DATABASE \"shop\" CONNECTION LIMIT -1`"]);
+        let with_pg_monitor = true;
+        let without_pg_monitor = false;
+        let never_expires = None;
+        let expires_in_decades = Some(1e9);
+        let just_enough = 6;
+        let too_few = 3;
+
+        // Each pair has the connection limits of the role and of the database.
+        assert_fixes(with_pg_monitor, [UNLIMITED, UNLIMITED], never_expires, &[]);
+        assert_fixes(with_pg_monitor, [just_enough, UNLIMITED], expires_in_decades, &[]);
+        assert_fixes(
+            without_pg_monitor,
+            [UNLIMITED, UNLIMITED],
+            never_expires,
+            &["`GRANT pg_monitor TO \"relay\"`"],
+        );
+        assert_fixes(
+            with_pg_monitor,
+            [too_few, UNLIMITED],
+            never_expires,
+            &["`ALTER ROLE \"relay\" CONNECTION LIMIT -1`"],
+        );
+        assert_fixes(
+            with_pg_monitor,
+            [UNLIMITED, 0],
+            never_expires,
+            &["`ALTER DATABASE \"shop\" CONNECTION LIMIT -1`"],
+        );
     }
 
     #[test]
@@ -190,9 +217,14 @@ mod tests {
         let message = |seconds_left| {
             let may_monitor = true;
             let has_schedule = false;
-            let found =
-                role_warnings(&settings, may_monitor, [-1, -1], has_schedule, Some(seconds_left))
-                    .pop();
+            let found = role_warnings(
+                &settings,
+                may_monitor,
+                [UNLIMITED, UNLIMITED],
+                has_schedule,
+                Some(seconds_left),
+            )
+            .pop();
             found.map(|finding| finding.message)
         };
         assert!(message(86_400.0 * 3.0).unwrap().contains("in 3d"));
