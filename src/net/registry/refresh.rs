@@ -3,8 +3,8 @@
 //! The supervisor runs [`refresh`] as a background task. Each [`Subject`] decides when its refresh is due, and this
 //! module makes the requests at a limited rate.
 //!
-//! A route has up to three schema settings: `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches versions
-//! from the registry, and a [`Subjects`] collection, which holds the versions that are loaded.
+//! A route has up to three schema settings: `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches
+//! versions from the registry, and a [`Subjects`] collection, which holds the versions that are loaded.
 
 use std::sync::Arc;
 use std::time::Duration;

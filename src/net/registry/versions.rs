@@ -1,7 +1,7 @@
 //! Fetches and compiles the versions of a registry subject that a route may use, at startup and at each refresh.
 //!
-//! The *primary version* comes first in a list of versions. It is the version that the configuration *pins* by its number, or else the latest
-//! at the first load. A *fallback* is an earlier Avro version whose data the latest can read. It encodes events that applications
+//! The *primary version* comes first in a list of versions. It is the version that the configuration *pins* by its number, or else the
+//! latest at the first load. A *fallback* is an earlier Avro version whose data the latest can read. It encodes events that applications
 //! still write in the earlier format.
 
 use tokio::time::Instant;

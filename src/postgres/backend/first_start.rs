@@ -47,7 +47,8 @@ pub(super) async fn skipped_rows(
     let session = &client::connect(settings, APPLICATION_NAME).await?;
     Ok(match &report.view {
         None => {
-            // The catalog describes the configured tables and those that the stored state lists. Without a state, there are only the former.
+            // The catalog describes the configured tables and those that the stored state lists. Without a state, there are only the
+            // former.
             let registered_oids = Vec::new();
             let catalog = Catalog::read(session, source, registered_oids).await?;
             SkipNotice::of_adopted_slot(session, source, &catalog).await

@@ -54,8 +54,9 @@ impl Source for PostgresSource {
     async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.wait_for_server_shutdown(grace).await,
-            // The poller and the preview never hold up a shutdown, so this future never completes for them. A fast shutdown closes their SQL
-            // connections. In a smart shutdown, their next periodic login is refused, and the poller then ends and the preview disconnects.
+            // The poller and the preview never hold up a shutdown, so this future never completes for them. A fast shutdown closes their
+            // SQL connections. In a smart shutdown, their next periodic login is refused, and the poller then ends and the preview
+            // disconnects.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
         Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)

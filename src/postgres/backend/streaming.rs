@@ -48,8 +48,9 @@ impl Postgres {
         let config = context.config;
 
         // `setback` is the last session whose failure was not transient. If it failed at a row that the server cannot send, and the slot is
-        // still before that row, this session would fail there too. Starting is then worthwhile only if the new failure would make the relay
-        // replace its slot. `pgoutbox recover` permits that for failures before the LSN `replace_before` in the stored state (`report.view`).
+        // still before that row, this session would fail there too. Starting is then worthwhile only if the new failure would make the
+        // relay replace its slot. `pgoutbox recover` permits that for failures before the LSN `replace_before` in the stored state
+        // (`report.view`).
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_retry_futile(report.slot.as_ref())
@@ -253,8 +254,8 @@ impl Postgres {
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {
-            // The backfill may also have parked events, so those in the parking table are added to the overlap. `repeated_keys` collects the
-            // keys whose duplicates the core must send anyway, because omitting them could leave an older event as the key's last.
+            // The backfill may also have parked events, so those in the parking table are added to the overlap. `repeated_keys` collects
+            // the keys whose duplicates the core must send anyway, because omitting them could leave an older event as the key's last.
             let source = &context.config.source;
             let before = position.max(start.lsn());
             let add_to_overlap =
@@ -315,7 +316,8 @@ async fn record_slot_and_timeline(
             store::create_relay(session, slot, position, is_own_slot).await?;
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),
-        // The timeline differs without a promotion: none was stored yet (0), or the server has a new system identifier, as after an upgrade.
+        // The timeline differs without a promotion: none was stored yet (0), or the server has a new system identifier, as after an
+        // upgrade.
         Some(stored) if stored.row.timeline == 0 || stored.has_new_system_identifier() => {}
         Some(_) => info!(slot, "the cluster was promoted and kept the slot"),
     }

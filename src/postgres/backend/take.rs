@@ -176,8 +176,8 @@ impl Postgres {
             deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };
-        // `recoveries` counts how often `pgoutbox recover` has had a table's rows sent again. Sinks include the count in their deduplication
-        // IDs, so that receivers do not discard those events as duplicates.
+        // `recoveries` counts how often `pgoutbox recover` has had a table's rows sent again. Sinks include the count in their
+        // deduplication IDs, so that receivers do not discard those events as duplicates.
         for entry in owner.state().registry.tables.values() {
             if let Some(count) = entry.recoveries {
                 let (schema, table) = schema_and_table(&entry.name);
@@ -237,7 +237,8 @@ async fn is_slot_available(
     Ok(match (&slot.holder, walsender) {
         (Some(holder), _) => walsender.is_some_and(|it| it.walsender_pid == holder.pid),
         // Our walsender may already have failed and released the slot. The session must still start, in order to read the events that were
-        // sent before the error. With no holder PID to compare, check directly that the SQL session and the walsender are on the same server.
+        // sent before the error. With no holder PID to compare, check directly that the SQL session and the walsender are on the same
+        // server.
         (None, Some(server)) => {
             server.system_identifier == view.stored.server_identifier
                 && server.timeline == functions::timeline(session).await?

@@ -60,8 +60,8 @@ pub async fn parse_time(
     let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
     let result = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
     let row = result.map_err(|failure| {
-        // An invalid time causes a data exception. `SqlSession` hides the server's message for those, because it could quote a row. The user
-        // would not learn what is wrong, so the failure is replaced with one that says so.
+        // An invalid time causes a data exception. `SqlSession` hides the server's message for those, because it could quote a row. The
+        // user would not learn what is wrong, so the failure is replaced with one that says so.
         if !failure.error_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION)) {
             return failure;
         }

@@ -43,7 +43,8 @@ pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
 fn with_hosts(mut pairs: Pairs, hosts: &[String]) -> Result<Pairs, ConninfoError> {
     match hosts {
         [] => {}
-        // Only `name:port` has a port to split off. A plain name has no colon, an IPv6 address has several, and a socket path starts with `/`.
+        // Only `name:port` has a port to split off. A plain name has no colon, an IPv6 address has several, and a socket path starts with
+        // `/`.
         [host] if host.matches(':').count() != 1 || host.starts_with('/') => {
             pairs.push(("host".to_owned(), host.clone()));
         }
