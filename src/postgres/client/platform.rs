@@ -111,8 +111,8 @@ impl ManagedServer {
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
             ),
-            // Each server of a Patroni cluster must list the slots of the other servers, so one cluster-wide value would not do. The setting
-            // goes into the server's own Patroni file, which overrides the cluster's configuration.
+            // Each server of a Patroni cluster must list the slots of the other servers, so one cluster-wide value would not do. The
+            // setting goes into the server's own Patroni file, which overrides the cluster's configuration.
             HostingPlatform::Patroni if name == "synchronized_standby_slots" => format!(
                 "set `{name}: '{value}'` under `postgresql.parameters` in the primary's own Patroni file, where each member \
                  lists only its peers, then {}",

@@ -182,8 +182,9 @@ impl SqlSession {
         )
     }
 
-    /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`. ///
-    /// This does not send `sql`. It is needed to redact an error, whose message may quote names from the statement, but not row data.
+    /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`.
+    ///
+    /// This does not send `sql`, which is needed to redact an error, whose message may quote names from the statement, but not row data.
     async fn await_response_within<T>(
         &self,
         doing: &str,

@@ -107,8 +107,7 @@ pub fn rejection_fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
 fn certificate_fix(result: i32) -> Option<&'static str> {
     Some(match result {
         // The issuer is unknown (2, 20, 21), or a certificate is self-signed (18, 19).
-        // A CA that was renewed under its old name causes a bad
-        // signature (7).
+        // A CA that was renewed under its old name causes a bad signature (7).
         2 | 7 | 18..=21 => "specify the CA certificate: `sslrootcert=/path/to/ca.pem`",
         9 => "check the clocks: the server's certificate is not valid yet",
         10 => "renew the server's certificate, and reload the server",

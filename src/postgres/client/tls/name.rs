@@ -68,8 +68,8 @@ fn matches(name: &str, host: &str) -> bool {
     }
 }
 
-/// Returns whether an alternative name may be a DNS name. `dnsname()` cannot decide that, because it also returns `None` for a DNS name that
-/// is not UTF-8. An entry therefore counts as a DNS name unless it is known to be of another kind.
+/// Returns whether an alternative name may be a DNS name. `dnsname()` cannot decide that, because it also returns `None` for a DNS name
+/// that is not UTF-8. An entry therefore counts as a DNS name unless it is known to be of another kind.
 fn may_be_host_name(name: &GeneralNameRef) -> bool {
     name.ipaddress().is_none()
         && name.email().is_none()

@@ -107,8 +107,8 @@ impl Expiry {
         }
         let scope = audit.scope().await?;
         let mut states = Vec::new();
-        // A shard is untrusted if its state was copied from another database. Until `pgoutbox recover` has run, it is unknown which receipts
-        // that shard needs, so none are deleted.
+        // A shard is untrusted if its state was copied from another database. Until `pgoutbox recover` has run, it is unknown which
+        // receipts that shard needs, so none are deleted.
         if scope.has_untrusted_shard() {
             return Ok(());
         }
@@ -157,8 +157,8 @@ impl Expiry {
     }
 }
 
-/// Finds the owners of a receipt source: the tables that match its OID or its name. [`receipts::may_be_table`] makes the same decision for a
-/// single table, whereas this type uses hash maps, because a relay can have thousands of tables.
+/// Finds the owners of a receipt source: the tables that match its OID or its name. [`receipts::may_be_table`] makes the same decision
+/// for a single table, whereas this type uses hash maps, because a relay can have thousands of tables.
 struct ReceiptOwners<'a> {
     scope: &'a AuditScope,
     /// The owners' OIDs by a source's OID, which can also be that of a partition, or of a detached table's former parent.

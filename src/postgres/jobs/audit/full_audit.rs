@@ -95,7 +95,8 @@ impl Audit {
                 wanted.insert(row.key, row.created_at);
             }
 
-            // A row's `key` is the digest by which a receipt identifies it. The search removes from `wanted` every key that is accounted for.
+            // A row's `key` is the digest by which a receipt identifies it. The search removes from `wanted` every key that is accounted
+            // for.
             ReceiptSearch::default().run(self.session.get().await?, &expected, &mut wanted).await?;
             let resolved: Vec<_> = listed
                 .extract_if(.., |row| is_in_table(row) && !wanted.contains(row.key))
