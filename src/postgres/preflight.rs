@@ -46,7 +46,7 @@ pub struct Context<'a> {
 pub struct Preflight {
     /// The findings, in the order of the checks.
     pub findings: Vec<Finding>,
-    /// The columns that the publication must include for each table. It is incomplete after an error.
+    /// The columns that the publication must include for each table. The map may be incomplete if `findings` contains an error.
     pub required_columns: HashMap<TableName, Vec<String>>,
     /// How well the publication covers the tables. `None` if that was not checked.
     pub coverage: Option<Coverage>,
@@ -58,7 +58,7 @@ pub struct Preflight {
     pub view: Option<RelayView>,
     /// The shards of the relay's set.
     pub members: Members,
-    /// Whether the configured shard is not an active member of its set, or not yet.
+    /// Whether the configured shard may not run, because its membership in the set could not be verified or `reshard` has not started it.
     pub is_outside_set: bool,
     /// The other instance that currently holds the lease for polling the tables, if any.
     pub lease_holder: Option<String>,
@@ -147,8 +147,10 @@ impl Preflight {
         Ok(())
     }
 
-    /// Finds the lease holder and reports the gaps. It skips state that is not trusted, because it was restored from a
-    /// dump, and state in the oldest format.
+    /// Records which other instance holds the polling lease, and reports the gaps.
+    ///
+    /// Does nothing if the stored state is not *trusted*, which means that it was restored from a dump, or if it has the oldest
+    /// format (`V0`), which records only that the slot existed.
     async fn check_stored_state(
         &mut self,
         context: &Context<'_>,
@@ -183,7 +185,7 @@ pub async fn preflight(
 ) -> Result<(Preflight, Option<SqlSession>), Failure> {
     let router = Router::new(config);
     let mut preflight = Preflight::default();
-    // The name must not look like a relay's, which is how the holder of a slot is recognized.
+    // A running relay is recognized by the `application_name` `pgoutbox:NAME`, so this connection uses a name of another form.
     let session = match client::connect(settings, "pgoutbox check").await {
         Ok(session) => {
             let context = Context { config, settings, session: &session };

@@ -4,8 +4,10 @@
 //! build SQL fragments, and `pgoutput` decodes the streamed messages.
 //!
 //! The private modules form the WAL reader's replication client, which exists because no released PostgreSQL crate
-//! supports CopyBoth. The client blocks, on a dedicated thread that is the socket's only writer. No other task can then
-//! delay a status update, and it can *pace* its reads: pause so that data accumulates, more precisely than tokio's timer.
+//! supports CopyBoth. The client uses blocking I/O on a dedicated thread, for two reasons:
+//!
+//! - The thread is the socket's only writer, so no other task can delay a status update.
+//! - The client *paces* its reads: it pauses briefly so that one read gets many messages. Tokio's timer is too coarse for these pauses.
 //!
 //! ```text
 //!  socket (TCP, unix; pacing) ─▶ TLS ─▶ connection (startup, SCRAM, queries) ─▶ stream (CopyBoth)

@@ -1,6 +1,9 @@
 //! Describes the conditions that endanger a slot, or the server because of the slot.
 //!
 //! Each has one message and one fix, so that `check`, the slot monitor, the alerts and `status` use the same words.
+//!
+//! Most fixes are a `Remedy::Reload`, for which `Remedy::set(name, value, note)` is a shorthand. It is printed as the commands that
+//! change a server setting, with `intro` before them and `note` after them. The value `…` stands for one that the operator chooses.
 
 use std::fmt;
 
@@ -17,7 +20,7 @@ pub struct Danger {
     pub remedy: Remedy,
 }
 
-/// The advice for a slot that spills to disk.
+/// The advice for a slot whose walsender spills large transactions to disk while it decodes them.
 pub const STREAM_LARGE_TRANSACTIONS: &str = "if large transactions on other tables delay events, set `source.postgres.large_transactions: stream`";
 
 /// The fix for a slot that needs more WAL than it may retain.
@@ -30,7 +33,7 @@ pub fn retain_more_wal() -> Remedy {
     }
 }
 
-/// The fix for a server that treats the relay as a synchronous standby, or would.
+/// The fix for a server that treats the relay as a synchronous standby, or would do so once the relay connects.
 pub fn list_standbys_by_name() -> Remedy {
     Remedy::set("synchronous_standby_names", "…", "list only the standbys, by name")
 }

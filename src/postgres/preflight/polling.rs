@@ -4,8 +4,11 @@
 //! serial column that orders the events. The preflight calls [`check`]. The commands `check` and `init` also use the
 //! checks of status columns and of the *wakeup trigger*, which notifies the relay of new rows.
 //!
+//! A polling relay streams from no slot or publication. Its `slot` setting only names its stored state. If the configured publication
+//! has a row filter for a table, however, the relay polls only the rows that match that filter.
+//!
 //! `Preflight` collects the results. Its `view` combines the stored state with the current tables and slot, and its
-//! `restrictions` repeat the findings that describe a deliberate row filter.
+//! `restrictions` repeat the findings that describe a deliberate row filter. In a fix, `INIT` is the command `pgoutbox init`.
 
 use std::sync::Arc;
 
@@ -62,14 +65,15 @@ pub async fn check(
         let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
         let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
         for mut finding in check_table(context, router, table, filter, &relays).await? {
-            // A table that only matches a pattern, such as one tenant's, must not keep the relay from starting.
+            // A table that is not configured by name was found by a pattern, such as one that matches each tenant's outbox. An error in
+            // one such table must not keep the relay from serving the others.
             if finding.severity == Level::Error && !table.is_named {
                 finding.severity = Level::Warning;
             }
             preflight.findings.push(finding);
         }
 
-        // A shard's row filter is generated, and needs no mention.
+        // Only a row filter that the user wrote is reported. A shard's table has a filter that pgoutbox generated from `shard_key`.
         if table.shard_key.is_none()
             && let Some(filter) = filter
         {
@@ -106,6 +110,7 @@ async fn check_table(
 ) -> Result<Vec<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
+    // The table needs the columns for polling, and those that the routes use. The status column is `None` for polling by transaction ID.
     let checked_columns = table.polling_status_column().and_then(|status_column| {
         router.check_columns(&table.shape)?;
         Ok(status_column)
@@ -164,6 +169,7 @@ fn missing_order_column_warning(table: &Table) -> Finding {
 /// phrase for the affected events, such as "backfilled events".
 pub fn check_sequence_order(table: &Table, events: &str) -> Option<Finding> {
     let sequence = table.unordered_sequence.as_ref()?;
+    // The fix may suggest a new order column, which is called `seq` unless the table already has a column of that name.
     let (cause, fix) = sequence.cause_and_fix(&table.name, table.has_column("seq"));
     let message = format!("may deliver {events} of one aggregate out of order: {cause}");
     Some(Finding::warning(table::subject(&table.config), message).fix(fix))
@@ -269,7 +275,8 @@ async fn check_polling_index(
         return Ok(None);
     }
     let message = format!("has no index on `{}`: every poll scans the whole table", index.column);
-    // A single statement would block the writers of a partitioned table.
+    // A partitioned table does not support `CREATE INDEX CONCURRENTLY`, and a plain `CREATE INDEX` would block its writers. The fix
+    // therefore leaves its index to `init`.
     let fix = match table.is_partitioned {
         true => format!("`{INIT}`"),
         false => {
@@ -281,6 +288,7 @@ async fn check_polling_index(
 
 /// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break two-phase commit.
 pub async fn check_wakeup_trigger(context: &Context<'_>) -> Vec<Finding> {
+    // All shards share one trigger, which is named after their set. For a relay without shards, `set_name` is its slot's name.
     let trigger =
         WakeupTrigger::of(context.config.source.sharding.set_name.as_deref().unwrap_or_default());
     let subject = format!("trigger {}", trigger.name());
@@ -313,6 +321,7 @@ async fn check_notifications(
         let fix = format!("`{INIT} --notify`");
         return Ok(Some(Finding::warning(subject, message).fix(fix)));
     }
+    // `listen` returns `None` behind a connection pooler. Only that result matters here, so nothing waits for the notifications.
     let unused_wakeup = Arc::default();
     let listener = listen(settings, "pgoutbox check", trigger.name(), unused_wakeup).await?;
     Ok(Some(match listener {

@@ -36,6 +36,7 @@ pub enum PublicationNeed {
 }
 
 impl PublicationNeed {
+    /// Compares the publication with the configured tables. If it must change, checks the role's privileges and looks for other readers.
     pub async fn find(context: &Context<'_>) -> Result<Self, Failure> {
         let Context { config, settings, session } = *context;
         if coverage(session, config).await?.omissions.is_empty() {
@@ -46,6 +47,7 @@ impl PublicationNeed {
         let error_context = format!("inspecting publication `{name}`");
         let exists = publication::exists(session, name).await?;
 
+        // Only the configured tables are needed, and no others.
         let other_table_oids = Vec::new();
         let catalog = Catalog::read(session, source, other_table_oids).await?;
         let oids: Vec<i64> = catalog.tables.keys().copied().map(i64::from).collect();
@@ -86,7 +88,7 @@ async fn other_possible_reader(
 ) -> Result<Option<String>, Failure> {
     let slots = session.query("listing slots", PERSISTENT_SLOTS_SQL, &[]).await?;
     let mut names: BTreeSet<String> = slots.iter().map(|row| row.get(0)).collect();
-    // A role that cannot read the relays still sees their slots.
+    // The role may lack access to the stored state. That failure is ignored, because the query above has found the relays' slots.
     let relays = StoredState::all(session).await.unwrap_or_default();
     names.extend(relays.into_iter().map(|relay| relay.row.slot));
     Ok(names.into_iter().find(|name| Some(name) != source.slot.as_ref()))

@@ -16,9 +16,11 @@ use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not count, because it may
-/// have been dropped on purpose. Nor does state that was restored from a dump (*untrusted*), or that is no longer current
-/// because an earlier release has run without updating it.
+/// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not count, because it may have been
+/// dropped on purpose.
+///
+/// The result is also `false` if the stored progress is unreliable. That is the case if the state is not *trusted*, because it was
+/// restored from a dump, or not *current*, because an earlier release of pgoutbox has run without updating it.
 pub fn is_invalidated(view: &RelayView) -> bool {
     view.stored.is_trusted
         && view.stored.current_state().is_some()
@@ -48,20 +50,21 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
 pub fn first_table_obstacle(view: &RelayView, role: &str) -> Option<String> {
     view.catalog.tables.values().find_map(|table| {
         // Adding an identity or transaction ID column rewrites the table, after which every old row can count as
-        // unprocessed. A new column is recognized by its attribute number. `order` is that of the identity column.
+        // unprocessed. To detect a new column, the current attribute numbers are compared with the stored ones: `entry.order` for
+        // the identity column, which orders the events, and `entry.xid_column` for the transaction ID column.
         let stored_entry = view.stored.current_state().and_then(|state| state.entry(table.oid));
         let has_new_columns = stored_entry.is_some_and(|entry| {
             let has_new_identity_column = entry.order != table.order_attnum();
             has_new_identity_column
                 || entry.xid_column.is_some_and(|number| number != table.xid_attnum())
         });
-        let changed = has_new_columns.then(|| {
+        let new_column_obstacle = has_new_columns.then(|| {
             format!(
                 "table `{}` got its identity or transaction ID column after the slot was last read",
                 table.name
             )
         });
-        table_obstacle(table, role).map(|advice| advice.cause).or(changed)
+        table_obstacle(table, role).map(|advice| advice.cause).or(new_column_obstacle)
     })
 }
 
@@ -96,10 +99,10 @@ pub async fn recover(
     }
 
     let RelayView { mut state, catalog, .. } = view;
-    // Tables that have no receipt horizon yet get the current one.
+    // The audit expects receipts only for the rows after a table's receipt horizon. A table that has no horizon gets one as of now.
     state.set_missing_receipt_horizons(current_receipt_horizon(session).await?, &catalog);
     state.recover_invalidated_slot(functions::wal_end(session).await?, Timestamp::now());
-    // This fences any session that is still running.
+    // Taking ownership fences any session that is still running, so that it cannot overwrite the new state.
     transaction.take_ownership(&mut state, &catalog).await?;
     transaction.commit(&state).await?;
     Ok(true)

@@ -85,7 +85,7 @@ fn suitability(
     let needed = if version_number >= DYNAMIC_WAL_LEVEL_VERSION { "replica" } else { "logical" };
     if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
         let message = format!("`wal_level` is `{wal_level}`; the relay requires `{needed}`");
-        // With `minimal` a server has no walsenders, and would not start with any.
+        // `wal_level = minimal` requires `max_wal_senders = 0`, so the fix must also restore that setting's default of 10.
         let mut changes = vec![("wal_level", needed)];
         if wal_level == "minimal" {
             changes.push(("max_wal_senders", "10"));
@@ -116,7 +116,7 @@ pub async fn check_replication_settings(
         session.query_one("reading the server's settings", REPLICATION_SETTINGS_SQL, &[]).await?;
 
     let mut findings = Vec::new();
-    // If a client holds the relay's slot, its walsender becomes free when it releases the slot.
+    // No spare walsender is needed while another client holds the relay's slot: releasing the slot also frees that client's walsender.
     if slot.is_none_or(|slot| slot.holder.is_none()) {
         let limit = row.get(0);
         let used = row.get(1);
@@ -191,7 +191,7 @@ fn check_streaming_support(source: &PostgresConfig, version: i32) -> Option<Find
     })
 }
 
-/// Returns an error if the `limit` that `setting` imposes is reached. `view` is the system view that lists the users.
+/// Returns an error if the `limit` that `setting` imposes is reached. `view` is the system view that lists what counts against it.
 fn check_capacity(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
     let fix = format!(
         "review `SELECT * FROM {view}` and free unused entries, or increase `{setting}` and \
@@ -311,11 +311,15 @@ mod tests {
         let idle = SlotInfo::default();
         let holder = slot::Holder::default();
         let busy = SlotInfo { holder: Some(holder), ..SlotInfo::default() };
-        assert_eq!(check_standby_slot("s", None, "").unwrap().class, FailureClass::Fixable);
+        let other_slots = "";
         assert_eq!(
-            check_standby_slot("s", Some(&idle), "").unwrap().class,
+            check_standby_slot("s", None, other_slots).unwrap().class,
+            FailureClass::Fixable
+        );
+        assert_eq!(
+            check_standby_slot("s", Some(&idle), other_slots).unwrap().class,
             FailureClass::Transient
         );
-        assert!(check_standby_slot("s", Some(&busy), "").is_none());
+        assert!(check_standby_slot("s", Some(&busy), other_slots).is_none());
     }
 }

@@ -2,6 +2,13 @@
 //!
 //! The preflight and `init` use this module. Slot and state together yield a [`Decision`]: whether and how the relay can
 //! start. A [`RelayView`] is the stored state together with the descriptions of the outbox tables.
+//!
+//! | Decision | Meaning |
+//! |---|---|
+//! | `Run` | The relay continues from its stored state |
+//! | `Adopt` | Another client created the slot, and the relay creates state for it |
+//! | `RunFromTables` | The relay first backfills its tables, and creates its slot afterwards |
+//! | `NotInitialized`, `Stop` | The relay cannot start until it has been initialized or recovered |
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -30,7 +37,7 @@ pub async fn check(
     let Preflight { findings, slot, view, decision, recovers_slot, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
     let state_table_error = match StateFormat::read(context.session, name).await? {
-        // The oldest format records only that the slot existed. The relay can stream with it, but not park or clean.
+        // The oldest format records only that the slot existed. The relay can stream with it, but can neither park events nor run retention.
         StateFormat::V0 => {
             let finding =
                 Finding::from_failure_with_leading_subject(&StateFormat::migration_needed());
@@ -48,7 +55,8 @@ pub async fn check(
         }
         None => {
             *view = RelayView::read(context.session, &context.config.source).await?;
-            // Another instance may have created the slot and stored that since the first query.
+            // Another instance may have created a new slot after the query above, and recorded it in the state that was just read.
+            // The slot is therefore read again before it is reported as missing or lost.
             if slot.as_ref().is_none_or(SlotInfo::is_lost) {
                 *slot = slot::describe(context.session, name).await?;
             }
@@ -94,8 +102,9 @@ pub async fn check(
                 findings.push(finding.fix(format!("`{INIT}`")));
             }
         }
-        // The error about the state tables already says what to do first.
+        // There is no decision if the state tables are unusable. That error was reported above, and must be fixed before the slot.
         (None, None) if decision.is_none() => {}
+        // The relay starts with a backfill, and has no use for a slot until then.
         (None, _) => {
             let message = "`run` creates it once the backfill has caught up";
             findings.push(Finding::ok(format!("slot `{name}`"), message));
@@ -155,9 +164,9 @@ pub async fn check_state_tables(context: &Context<'_>) -> Result<Option<Finding>
         return Ok(Some(Finding::error(format!("table `pgoutbox.{name}`"), problem).fix(fix)));
     }
 
-    let written = store::check_writable(session).await;
+    let write_check = store::check_writable(session).await;
     let role = escape_identifier(&context.settings.user);
-    if let Err(failure) = written {
+    if let Err(failure) = write_check {
         let failure = store::explain_state_failure(failure, &context.settings.user);
         return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure)));
     }

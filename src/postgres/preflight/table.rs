@@ -50,8 +50,8 @@ pub async fn check(
             Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
         }
         let denied = check_select_privilege(context, table).await?;
-        // A table that only matches a pattern, such as one tenant's, must not keep the relay from starting. Such tables
-        // follow the named ones in `tables`.
+        // `tables` starts with the tables that are configured by name. The rest were found by a pattern, such as one that matches each
+        // tenant's outbox. An error in one of those must not keep the relay from serving the others.
         let is_named = index < source.tables.len();
         let severity = if is_named { Level::Error } else { Level::Warning };
         findings.extend(denied.map(|denied| Finding { severity, ..denied }));
@@ -100,8 +100,8 @@ pub async fn coverage(
     publication::coverage(session, &config.source, &tables, &columns_needed, &filters).await
 }
 
-/// Returns the `existing` columns that events are built from, which must be published. A table that does not exist has
-/// none, and is reported by the coverage check.
+/// Returns the names of the columns that events are built from, which the publication must include. `existing` lists all columns of
+/// the table. It is empty if the table does not exist, which the check of the publication reports.
 fn required_columns(
     router: &Router,
     table: &TableConfig,
@@ -178,6 +178,7 @@ pub fn replica_identity_warning(
         "has no primary key or replica identity, but publication `{publication}` publishes \
          updates or deletes: the application's UPDATE or DELETE statements will fail"
     );
+    // If the relay itself needs updates or deletes, the table must get a replica identity. Otherwise the publication can omit them.
     let required_operations = publication::required_operations(source);
     let fix =
         if required_operations.iter().any(|operation| ["update", "delete"].contains(operation)) {
@@ -203,15 +204,16 @@ pub async fn check_select_privilege(
 ) -> Result<Option<Finding>, Failure> {
     let name = qualified(table);
     let sql = format!("SELECT FROM {name} LIMIT 0");
+    // This sets `lock_timeout`, and keeps the SQL session's other timeouts.
     let limits = Limits::INHERITED.with_lock(Duration::from_millis(100));
     let Err(failure) = context.session.execute("reading the table", limits, &sql).await else {
         return Ok(None);
     };
-    // A migration of one table must not keep the relay from starting.
+    // A schema migration may have locked the table. The check is then skipped, so that the lock does not keep the relay from starting.
     if failure.is(SqlState::LOCK_NOT_AVAILABLE) {
         return Ok(None);
     }
-    // The coverage reports a missing table.
+    // A missing table is reported by the check of the publication.
     if failure.is_any(&[SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME]) {
         return Ok(None);
     }

@@ -31,16 +31,17 @@ use crate::primitives::lsn::Lsn;
 
 /// No response before CopyBoth comes near this size, so a larger one means that the peer is not PostgreSQL.
 const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
-/// How many round trips to measure. The shortest counts, because a busy host delays some.
+/// How many round trips to measure. Only the shortest is used, because load on either host can prolong the others.
 const ROUND_TRIP_SAMPLES: usize = 8;
 /// Bounds the memory for a result. The queries on this connection return one or two rows.
 const MAX_RESULT_ROWS: usize = 100;
-/// `postgres-protocol` does not know a CopyBothResponse, but it has the form of a CopyOutResponse.
+/// The crate `postgres-protocol` cannot parse a CopyBothResponse. A CopyOutResponse has the same fields, so `read_message` replaces
+/// this tag with that of a CopyOutResponse before parsing.
 const COPY_BOTH_RESPONSE_TAG: u8 = b'W';
 /// Applies two settings that depend on the server, and so cannot be in the startup message:
 ///
-/// - It disables `transaction_timeout`, a name that servers before PostgreSQL 17 would reject. The walsender decodes a
-///   large transaction in a transaction of its own, which lasts as long as the broker takes.
+/// - It disables `transaction_timeout`, a name that servers before PostgreSQL 17 would reject. The walsender keeps an internal
+///   transaction open while it sends a large transaction, so backpressure from a slow broker could trigger that timeout.
 /// - It turns off encoding conversion for an SQL_ASCII database, which would refuse to send bytes that are not UTF-8.
 const CONDITIONAL_SETTINGS_SQL: &str = "\
 SELECT pg_catalog.set_config(name, CASE name WHEN 'client_encoding' THEN 'SQL_ASCII' ELSE '0' END, false)
@@ -135,6 +136,7 @@ impl Connection {
             ))
         })?;
 
+        // `target_session_attrs` may require a certain server role, such as a primary.
         if settings.needs_role_check() {
             let row = connection.query("query the server role", SERVER_ROLE_SQL)?.concat();
             let field = |index: usize| row.get(index)?.as_deref();
@@ -143,7 +145,7 @@ impl Connection {
             settings.check_server_role(in_recovery, is_read_only)?;
         }
 
-        // The first statement fails behind a pooler, which would leak the settings to other clients.
+        // A pooler could pass the changed settings on to its other clients. `REQUIRE_DIRECT_SQL` prevents that by failing behind a pooler.
         let sql = format!("{REQUIRE_DIRECT_SQL}; {CONDITIONAL_SETTINGS_SQL}");
         connection
             .query("set session parameters", &sql)
@@ -171,15 +173,16 @@ impl Connection {
         identity().ok_or_else(|| Failure::transient("invalid response to IDENTIFY_SYSTEM"))
     }
 
-    /// Chooses the read pacing, which is how the socket pauses to let data accumulate. It depends on the round-trip time of
-    /// an empty query, which unlike TCP's includes any proxy.
+    /// Chooses the read pacing, which is how the socket pauses to let data accumulate. The choice depends on the round-trip time to the
+    /// server. That time is measured with empty queries, because TCP's own estimate reaches only as far as the first proxy.
     pub fn tune_read_pacing(&mut self) -> Result<(), Failure> {
         let mut shortest = Duration::MAX;
         for ping in 0..ROUND_TRIP_SAMPLES {
             let sent = Instant::now();
             self.query("measure the round-trip time", "")?;
             shortest = shortest.min(sent.elapsed());
-            // Two samples suffice for a distant server, where more would only delay the start.
+            // The exact time matters only for a *nearby* server, which answers within `MAX_NEARBY_ROUND_TRIP`. If two samples both take
+            // over 20 times as long, more samples would only delay the start.
             let is_clearly_distant = shortest > MAX_NEARBY_ROUND_TRIP * 20;
             if ping > 0 && is_clearly_distant {
                 break;
@@ -198,6 +201,7 @@ impl Connection {
         let row = self
             .query("read the timeline history", &format!("TIMELINE_HISTORY {current_timeline}"))?
             .concat();
+        // The row holds the name of the history file, and then its content.
         let history = row.get(1).and_then(Option::as_deref).unwrap_or_default();
 
         // The history file has one line for each earlier timeline: its number, its end and the reason for the switch.
@@ -227,8 +231,8 @@ impl Connection {
         self.read_until_ready(action, Instant::now() + timeout)
     }
 
-    /// Sends START_REPLICATION (`sql`) and waits for CopyBoth. The wait is not bounded by the
-    /// connect timeout alone: the server may first read much WAL.
+    /// Sends START_REPLICATION (`sql`) and waits for CopyBoth. The command has its own `timeout`, because the server may read much WAL
+    /// before it answers.
     pub(super) fn start_copy_both(&mut self, sql: &str, timeout: Duration) -> Result<(), Failure> {
         let action = "start replication";
         self.send(action, |out| frontend::query(sql, out))?;
@@ -363,6 +367,7 @@ pub(super) fn server_failure(action: &str, mut fields: ErrorFields<'_>) -> Failu
         hint: text(b'H'),
         context: text(b'W'),
         routine: text(b'R'),
+        // Both fields hold the severity. `V` is preferred because it is never translated.
         is_fatal: text(b'V').or(text(b'S')) == Some("FATAL"),
         has_position: text(b'P').is_some(),
         statement: None,

@@ -24,7 +24,7 @@ use crate::primitives::window::Window;
 const LOGIN_PARAMETERS: (&str, Option<Duration>) = ("fuzz", None);
 /// The input is truncated to this size. It fits into a socket's buffer, so writing it never blocks.
 const MAX_INPUT_BYTES: usize = 64 * 1024;
-/// Replaces the client's SCRAM nonce in recorded logins, because the real nonce is random.
+/// The fuzzer's seed inputs include recorded logins. In these, this text stands for the client's SCRAM nonce, which differs on each run.
 pub const NONCE_PLACEHOLDER: &str = "THE-NONCE-OF-THE-CLIENT-";
 
 /// This timeout never expires, because the whole input and its end are in the socket before the client reads.
@@ -106,6 +106,8 @@ fn read_stream_until_error(bytes: &[u8], max_message_bytes: usize) -> Result<(),
     )?;
     loop {
         while stream.next_frame()?.is_some() {}
+        // `fill` reserves space in the memory window and reads from the socket. Every frame has been dropped, so there must be space.
+        // At the end of the input, `fill` fails and ends the loop.
         assert_eq!(stream.fill()?, FillOutcome::Received, "nobody else holds the window");
     }
 }
@@ -130,7 +132,8 @@ mod tests {
         let empty_row = b"D\0\0\0\x06\0\0";
         let (_server, transport) =
             fake_server(&[&authentication_ok[..], &empty_row.repeat(101)].concat());
-        let settings = Settings::parse("host=db user=relay", None).unwrap();
+        let separate_password = None;
+        let settings = Settings::parse("host=db user=relay", separate_password).unwrap();
         let deadline = Instant::now() + READ_TIMEOUT;
         let failure = Connection::from_transport(transport, &settings, LOGIN_PARAMETERS, deadline)
             .unwrap_err();

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::strategy::StrategySelector;
 
-/// A read of fewer bytes has emptied the socket.
+/// A read that returns fewer bytes than this is *short*, and is assumed to have emptied the socket.
 const SHORT_READ_BYTES: usize = 32 * 1024;
 /// The short pause on a Unix socket. It ends before the socket's buffer (208 KiB) can fill.
 const UNIX_SHORT_PAUSE: Duration = Duration::from_micros(200);
@@ -28,11 +28,12 @@ const MAX_FILL_PAUSE: Duration = Duration::from_millis(20);
 /// How much the walsender should produce in one filling pause: several windows, but less than its send buffer.
 const TARGET_BYTES_PER_PAUSE: usize = 900 * 1024;
 
-/// Beyond this round-trip time, a window that sustains [`WINDOW_BYTES_PER_MICROSECOND`] would hardly ever fill.
+/// A server is *nearby* up to this round-trip time. The window must hold one round trip's worth of data, so a more distant server
+/// needs a window that is too large to fill regularly.
 pub(super) const MAX_NEARBY_ROUND_TRIP: Duration = Duration::from_micros(500);
 /// The throughput that the window must allow. A walsender sends less than half of this.
 const WINDOW_BYTES_PER_MICROSECOND: usize = 400;
-/// With a window near [`SHORT_READ_BYTES`], every read would appear to have emptied the socket.
+/// The smallest window to use. It is well above [`SHORT_READ_BYTES`], or even a read of a full window could count as short.
 const MIN_WINDOW_BYTES: usize = 96 * 1024;
 /// The TCP maximum segment size to request, in place of loopback's default of 64 KiB.
 ///
@@ -122,7 +123,8 @@ impl Pacer {
                 pause
             }
             (PacingMode::Backlog, None) => self.short_pause,
-            // What waits in the server's send buffer arrives one round trip after the window opens.
+            // After the first short read, the server's send buffer may still hold data, which arrives one round trip after that read
+            // has opened the window. The next cycle therefore begins only after a second short read.
             (PacingMode::Backlog, Some(fill))
                 if self.short_reads == 1 && fill.selector.should_fill_window() =>
             {
@@ -181,6 +183,8 @@ mod tests {
         while now < start + Duration::from_secs(60) {
             // The read itself takes one microsecond.
             let micros = pacer.next_pause(now).as_micros() as usize + 1;
+            // The walsender produces at the slow rate until the window is full, and at the fast rate for the rest of the time. It
+            // blocks once its send buffer is full too.
             let open_micros =
                 micros.min(MIN_WINDOW_BYTES.saturating_sub(queued) / OPEN_WINDOW_RATE);
             let produced =
@@ -193,7 +197,8 @@ mod tests {
             queued -= read;
             total += read;
         }
-        total / 60_000_000
+        let simulated_micros = 60_000_000;
+        total / simulated_micros
     }
 
     #[test]
@@ -211,6 +216,9 @@ mod tests {
     #[test]
     fn the_window_grows_with_the_round_trip_and_is_unlimited_for_a_distant_server() {
         let buffers = [20, 400, 1000].map(|micros| receive_buffer(Duration::from_micros(micros)));
-        assert_eq!(buffers, [Some(MIN_WINDOW_BYTES), Some(160_000), None]);
+        assert_eq!(
+            buffers,
+            [Some(MIN_WINDOW_BYTES), Some(400 * WINDOW_BYTES_PER_MICROSECOND), None]
+        );
     }
 }

@@ -77,8 +77,8 @@ pub enum Streamed {
     Abort { xid: u32, subxid: u32 },
 }
 
-/// A type byte that pgoutput does not use. The stream puts it in place of `M` when it discards the content of an
-/// oversized logical message, and keeps only the header and the length.
+/// A type byte that pgoutput does not use. The relay's replication client discards the content of an oversized logical message while
+/// receiving it. It then replaces the type byte `M` with this one, to tell the decoder that the message ends after the content's length.
 pub const OMITTED_MESSAGE_TAG: u8 = b'm';
 
 /// The name and columns of a published table.

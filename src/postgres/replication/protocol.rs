@@ -93,7 +93,8 @@ impl Frame {
 
 /// Returns the send time of a complete XLogData or keepalive message, in microseconds since 1970. Other messages have none.
 pub(super) fn sent_micros(message: &[u8]) -> Option<i64> {
-    // The time is the last field of XLogData's header. In a keepalive, only the reply flag follows it.
+    // Cut the message off after the time, so that the time is its last 8 bytes. The time ends XLogData's header, and in a keepalive
+    // only the reply flag follows it. The four `_` skip the length field.
     let up_to_time = match message {
         [COPY_DATA_TAG, _, _, _, _, b'w', ..] => {
             message.get(..FRAME_HEADER_BYTES + XLOG_DATA_HEADER_BYTES)?
@@ -111,9 +112,10 @@ pub(super) fn protocol_error(what: &dyn std::fmt::Display) -> Failure {
     Failure::transient(format!("protocol error in the replication stream: {what}"))
 }
 
-/// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as
-/// written, flushed and applied: a server sends keepalives of its own only while write and flush
-/// are both behind, so reporting them apart would gain nothing and confuse monitoring.
+/// Appends a standby status update, as a whole CopyData message, that reports `confirmed` as written, flushed and applied.
+///
+/// The relay does not report what it has merely received as written. That would confuse monitoring, and its only effect on the
+/// server would be fewer keepalives: the server sends them unprompted only while the written and flushed positions both lag.
 pub(super) fn put_status_update(
     out: &mut BytesMut,
     confirmed: Lsn,

@@ -23,7 +23,7 @@ use crate::config::{OnOperation, Operation, PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Whether a stream ended because the server did not find the publication at the slot's position.
+/// Whether `failure`, which ended a replication stream, means that the publication did not exist when the decoded change was written.
 pub fn is_missing(failure: &Failure) -> bool {
     failure.error_code().is_some_and(|code| {
         [MISSING_PUBLICATION_ERROR, SKIPPED_PUBLICATION_WARNING].contains(&code)
@@ -83,7 +83,7 @@ pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &Row
     let publication = &source.publication;
     let names = tables.iter().map(TableName::from);
     let names: Vec<String> = names.map(|name| table_clause(&name, filters.get(&name))).collect();
-    // Logical messages need a publication too, though it lists nothing.
+    // A relay that reads only logical messages has no tables. pgoutput still requires a publication, so an empty one is created.
     let template = match names.is_empty() {
         true => CREATE_TEMPLATE.replace(" FOR TABLE public.outbox", ""),
         false => CREATE_TEMPLATE.to_owned(),
@@ -107,8 +107,8 @@ pub fn create_as_administrator_fix(script: &str) -> String {
     format!("as an administrator: `{statement}`")
 }
 
-/// Returns each table with each operation besides insert that it reacts to, because its `on_update`, `on_delete` or
-/// `on_truncate` is not `ignore`.
+/// Returns a pair for each table and each operation that the relay *watches* on that table. An update, delete or truncate is watched
+/// unless the table's `on_update`, `on_delete` or `on_truncate` is `ignore`.
 fn watched_operations(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
     let with_each_operation =
         |table| Operation::ALL.into_iter().map(move |operation| (table, operation));

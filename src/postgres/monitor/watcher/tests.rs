@@ -1,4 +1,10 @@
 //! Tests the lag, forecasts and warnings that the slot monitor's `Watcher` derives from synthetic samples of a server.
+//!
+//! `seconds_to_exhaustion` is the forecast of when the slot exceeds `max_slot_wal_keep_size` and is lost. In the tests of forecasts,
+//! the WAL grows by 1 MiB/s, so a forecast in seconds equals the space that is left in MiB.
+//!
+//! Once its lag exceeds the *WAL budget*, a relay parks the waiting events so that its slot can advance. The forecast allows 120 s
+//! for that advance. `parking_headroom` is how much more WAL can be written before parking reaches its limit.
 
 use serde_json::json;
 
@@ -93,7 +99,8 @@ fn wal_files_are_listed_only_when_their_age_or_size_is_needed() {
     );
     // The unconfirmed WAL predates the first sample, so only its file can date it.
     assert!(requests_listing(2, sample_with_lag(MIB)), "before the first look something was left");
-    // The WAL moves back to the confirmed position, which resets the history. Nothing needs to be dated.
+    // The end of the WAL moves backwards, as if another server had answered, so the watcher discards its earlier samples. The slot
+    // has confirmed all WAL, so there is no WAL whose age is needed.
     assert!(
         !requests_listing(3, sample_with_lag(0)),
         "all is confirmed: another server's position, in truth"
@@ -111,8 +118,10 @@ fn wal_from_before_the_first_sample_is_dated_by_its_file_or_its_event() {
     fixture.disk.files = Some(WalFiles { used_bytes: None, segment_age_seconds: Some(600.0) });
     assert_eq!(fixture.report_at(10, sample_with_lag(MIB)).lag.lag_seconds, Some(600.0));
     fixture.disk.files = None;
+    // Without a new listing, the 10 s since the last one are added to the file's age.
     assert_eq!(fixture.report_at(20, sample_with_lag(MIB)).lag.lag_seconds, Some(610.0));
 
+    // An unacknowledged event that is older than the file determines the lag.
     let hour_ago = Timestamp::now().as_micros() - 3_600_000_000;
     fixture.relay.oldest_unacknowledged = Some(Timestamp::from_micros(hour_ago));
     let lag = fixture.report_at(30, sample_with_lag(MIB)).lag.lag_seconds.unwrap();
@@ -156,7 +165,7 @@ fn the_disk_forecast_uses_the_configured_volume_size_or_path() {
         let mut fixture = Fixture { disk, ..Fixture::new(wal_volume) };
         fixture.reports(10)[9].seconds_to_full_disk
     };
-    // The WAL files occupy 200 MiB. If they cannot be listed, the 50 MiB that the slot retains count instead.
+    // The WAL files occupy 200 of the 1,000 MiB. If they cannot be listed, the 50 MiB that the slot retains in the last sample count instead.
     let size = || Some(WalVolume::Size(1000 * MIB));
     let files = WalFiles { used_bytes: Some(200 * MIB), segment_age_seconds: None };
     assert_eq!(
@@ -204,6 +213,7 @@ fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut ServerSample)) ->
     report
 }
 
+/// The slots are lost at 100 MiB, long before they could fill the volume. No such limit applies to WAL that waits for the archiver.
 #[test]
 fn the_slot_limit_bounds_slots_but_not_the_archiver() {
     let with_last_archive_attempt = |file: &str, has_failed| {
@@ -254,7 +264,7 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
         (report.seconds_to_full_parking, report.seconds_to_full_disk),
         (Some(5000.0), Some(6950.0))
     );
-    // The slot reaches its limit of 100 MiB before parking has had time to advance it.
+    // Parking would advance the slot at 180 MiB, which is the budget plus 120 s of WAL. The slot's limit of 100 MiB comes first.
     assert_eq!(
         forecast(budget, |_| {}).seconds_to_exhaustion,
         Some(50.0),
@@ -271,6 +281,8 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
     assert_eq!(other.disk_filled_by, Some(WalHolder::OtherSlot("other".to_owned())));
 }
 
+/// A slot that keeps advancing normally gets no forecast. Once the parking table is full (`StoreUnavailable`), the slot will advance
+/// no further, so its remaining 50 MiB are expected to fill.
 #[test]
 fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
     let budget = BudgetStatus { state: BudgetState::StoreUnavailable, ..BudgetStatus::default() };
@@ -285,6 +297,8 @@ fn full_parking_has_a_forecast_although_the_slot_has_just_advanced() {
 /// a slot retains more than the budget plus 120 s of WAL, which is 180 MiB here.
 #[test]
 fn a_standby_assumes_that_active_shards_park_until_their_lag_disproves_it() {
+    // Returns what is forecast to fill the disk after `samples` samples, each of which adds 5 MiB to both slots' lag. `is_shard` says
+    // whether the second slot belongs to another shard of this relay's set.
     let filled_by = |samples: u64, budget: Option<u64>, is_shard: bool| {
         let mut fixture = Fixture::new(Some(WalVolume::Size(2000 * MIB)));
         fixture.relay.state = State::Standby { holder: String::new() };
@@ -325,7 +339,7 @@ fn the_trend_of_an_outage_is_ignored_until_the_slot_has_had_time_to_advance() {
         fixture.report_at(seconds, sample).seconds_to_exhaustion
     };
 
-    // The outage lasts for 50 s.
+    // The outage lasts for 50 s. `Waiting` means that events wait for an unavailable destination, and `Idle` that none do.
     for seconds in (5..=50).step_by(5) {
         forecast_at(seconds, BudgetState::Waiting);
     }
@@ -333,5 +347,5 @@ fn the_trend_of_an_outage_is_ignored_until_the_slot_has_had_time_to_advance() {
     for seconds in (55..170).step_by(5) {
         assert_eq!(forecast_at(seconds, BudgetState::Idle), None, "after {seconds} s");
     }
-    assert_eq!(forecast_at(170, BudgetState::Idle), Some(230.0));
+    assert_eq!(forecast_at(170, BudgetState::Idle), Some(400.0 - 170.0));
 }

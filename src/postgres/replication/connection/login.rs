@@ -47,16 +47,20 @@ impl Connection {
         parameters: (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // After a failed TLS handshake, this transport is already the fallback.
+        // If the TLS handshake failed, the transport was already reopened without TLS. This login is then the second and last attempt.
+        // `fallback` keeps the first attempt's failure, so that the error can be chosen from both.
         if let Some(fallback) = self.transport.fallback.take() {
             let second_attempt = self.start_up(&fallback.settings, parameters, deadline);
             return second_attempt.map_err(|failure| fallback.failure_to_report(failure));
         }
 
         let Err(failure) = self.start_up(settings, parameters, deadline) else { return Ok(()) };
-        let fallback = Fallback::after_login(settings, self.transport.tls.is_some(), failure)?;
+        let used_tls = self.transport.tls.is_some();
+        // This returns `failure` as the error if no fallback applies.
+        let fallback = Fallback::after_login(settings, used_tls, failure)?;
         let second_attempt =
             open::open_without_fallback(&fallback.settings, deadline).and_then(|transport| {
+                // The inner error is a failed TLS handshake.
                 self.transport = transport?;
                 self.inbound.clear();
                 self.start_up(&fallback.settings, parameters, deadline)
@@ -71,8 +75,8 @@ impl Connection {
         (application_name, wal_sender_timeout): (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // The settings go into `options`, because Neon's proxy forwards only the startup parameters listed below. They
-        // follow the user's own options, because the last value of a setting wins.
+        // The settings go into `options`, because Neon's proxy forwards only the startup parameters listed below.
+        // The relay's settings come after the user's own options, because the last value of a setting wins.
         let mut options = settings.options.clone().unwrap_or_default();
         // A pooler rejects or drops this custom setting, which is how the relay detects one.
         options.push_str(&format!(" {DIRECT_OPTION}"));

@@ -36,7 +36,7 @@ impl Message {
             b'T' => body("Truncate").parse_with(truncate),
             b'O' => body("Origin").parse_with(origin),
             b'M' | OMITTED_MESSAGE_TAG => {
-                // The stream gives an oversized message a private type byte when it discards the content.
+                // The replication client discards the content of an oversized message, and changes its `M` to `OMITTED_MESSAGE_TAG`.
                 let has_content = kind == b'M';
                 body("Message").parse_with(|body| logical_message(body, has_content))
             }
@@ -149,7 +149,7 @@ fn logical_message(body: &mut Body, has_content: bool) -> Result<Message, Decode
         body.require_remaining(length, "content")?;
         Ok(body.rest.split_to(length))
     } else {
-        // Discarded content is represented by its length.
+        // This `Err` is not a decoding error. It is how a `LogicalMessage` records the length of content that was discarded.
         Err(u32::try_from(length).unwrap_or(u32::MAX))
     };
     Ok(Message::Logical(LogicalMessage { is_transactional, lsn, prefix, content }))

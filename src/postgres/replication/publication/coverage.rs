@@ -28,8 +28,10 @@ WHERE pubname = $1::text::name";
 /// The result of comparing a publication with the configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// If this is empty, every insert arrives with all required columns. Each message begins with the table or
-    /// publication that must change. A missing publication halts the relay, and the rest can be fixed while it waits.
+    /// What the publication lacks. If this is empty, every insert arrives with all required columns.
+    ///
+    /// Each message begins with the table or publication that must change. A missing publication is a *definite* failure, which halts
+    /// the relay. The other omissions are *fixable*: the relay waits until an operator has fixed them.
     pub omissions: Vec<Failure>,
     /// The tables that only need to be added to the publication, each with its required row filter. They are omissions too.
     pub unlisted: Vec<(TableName, Option<String>)>,
@@ -38,8 +40,8 @@ pub struct Coverage {
     /// Maps every partition and inheritance child, at any depth, to its configured table. Rows from before
     /// `publish_via_partition_root` was set still arrive under these names.
     pub partitions: HashMap<TableName, TableName>,
-    /// The value that `init` should give the `publish` option, if it lacks an operation that a table reacts to, or has one
-    /// that a shard must not publish.
+    /// The value that `init` should give the `publish` option. It is set if the option lacks an operation that a table's `on_update`,
+    /// `on_delete` or `on_truncate` needs, or if a shard's publication publishes updates or deletes.
     pub corrected_publish_option: Option<String>,
     /// The tables on which the application's updates or deletes fail, because the publication publishes them. Each comes
     /// with the relations that lack a replica identity: the table itself, or some of its partitions.
@@ -104,7 +106,8 @@ pub async fn coverage(
     // Check each configured table.
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let relations = read_relation_facts(session, &names, publication).await?;
-    // `child` is set for an inheritance child. `index` is the position in `tables` of the table, or of the child's ancestor.
+    // `relations` also has the inheritance children, for which `child` is set. They are checked afterwards. `index` is the position in
+    // `tables` of the table itself, or of the table that the child inherits from.
     let configured = relations.iter().filter(|facts| facts.child.is_none());
     let mut coverage_by_index: HashMap<usize, TableCoverage> =
         configured.map(|facts| (facts.index, facts.coverage())).collect();
@@ -128,7 +131,7 @@ pub async fn coverage(
         {
             coverage.omissions.push(Failure::fixable(format!("table `{name}` {problem}")).fix(fix));
         }
-        // A shard's row filter is generated, and needs no mention.
+        // Only the user's own restrictions are reported. A shard's table always has a row filter, which pgoutbox generated.
         if filter.is_none()
             && let Some(restriction) = table_coverage.restriction()
         {
@@ -169,6 +172,7 @@ impl Coverage {
         let publication = &source.publication;
         let omission = table_coverage.first_omission(name, &source.publication, columns);
         let is_shard = source.sharding.has_multiple_shards();
+        // A shard's row filter hashes one column of the table. No filter was generated if the table lacks a suitable column.
         if is_shard && filter.is_none() {
             let problem = "has no usable shard column".to_owned();
             return Some((problem, format!("`{CHECK}` names the cause")));
@@ -176,10 +180,12 @@ impl Coverage {
 
         if table_coverage.is_unlisted() {
             self.unlisted.push((name.clone(), filter.cloned()));
+            // The usual fix is a plain `ADD TABLE`. A shard needs `init` instead, which also adds the row filter.
             return omission
                 .map(|(problem, fix)| (problem, if is_shard { format!("`{INIT}`") } else { fix }));
         }
-        if omission.is_some() || filter.is_none_or(|filter| table_coverage.has_filter(filter)) {
+        let has_required_filter = filter.is_none_or(|filter| table_coverage.has_filter(filter));
+        if omission.is_some() || has_required_filter {
             return omission;
         }
         self.has_wrong_filter = true;

@@ -95,11 +95,11 @@ struct PublicationSchemaRow {
 }
 
 impl Family {
-    /// Returns a text that changes whenever the publication may have omitted rows, or `None` while some inserts are not
-    /// streamed under any name.
+    /// Returns a text that identifies the catalog rows that publish the table. If it differs from an earlier one, the publication may
+    /// have omitted rows in between. Returns `None` if some inserts are not streamed at all, not even under a relative's name.
     ///
-    /// The format is `table OID/publication OID/publication xmin/entry OIDs#suffix`. Earlier releases of pgoutbox stored
-    /// only the part before `#`.
+    /// The format is `table OID/publication OID/publication xmin/entry OIDs#suffix`, where the suffix has the entries of schemas and
+    /// inheritance children. Earlier releases of pgoutbox stored only the part before `#`.
     pub fn fingerprint(&self) -> Option<String> {
         let publication = self.publication.as_ref()?;
         if !self.streams_inserts(publication) {
@@ -146,7 +146,7 @@ impl Family {
     /// Whether the publication includes the table, directly or through an ancestor.
     pub(super) fn is_included(&self) -> bool {
         let is_listed = self.table_and_ancestors().any(FamilyMember::is_listed);
-        // In a publication of all tables, being listed means being excluded.
+        // In a publication of all tables, being listed means being excluded. A listed partition is still included if its ancestors are.
         if self.has_all_tables() { !is_listed || self.has_included_ancestor() } else { is_listed }
     }
 
@@ -177,7 +177,8 @@ impl Family {
     /// Whether the table is a partition of a table that the publication includes.
     fn has_included_ancestor(&self) -> bool {
         let is_listed = self.ancestors.iter().any(FamilyMember::is_listed);
-        if self.has_all_tables() { !self.ancestors.is_empty() && !is_listed } else { is_listed }
+        let is_partition = !self.ancestors.is_empty();
+        if self.has_all_tables() { is_partition && !is_listed } else { is_listed }
     }
 
     /// Whether every insert into the table is streamed under some name. A partition is covered through itself or any
@@ -200,6 +201,7 @@ impl Family {
         let mut parts = Vec::new();
         for member in members {
             let mut numbers: Vec<u32> = Vec::new();
+            // The table entries of the table and its ancestors are already in the part before `#`.
             if !self.is_table_or_ancestor(member.oid) {
                 numbers.extend(member.entry_oid());
             }

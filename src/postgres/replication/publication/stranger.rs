@@ -34,7 +34,12 @@ JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
 /// Returns the [`UnpublishedTableFacts`] of the table `$2`.`$3` for the publication `$1`. `$5` and `$6` are the schemas and
 /// names of the configured tables.
 ///
-/// A partition's rows have its own name unless `publish_via_partition_root` was set before their transaction, `$4`.
+/// `$4` is the transaction that wrote the streamed row. `may_be_member` is true if rows of some configured table can arrive under
+/// another name. That applies to:
+///
+/// - a partitioned table, if `publish_via_partition_root` is off. The option may also have been off for this row if the publication
+///   was last changed by `$4` or a later transaction, which the comparison of the two ages detects.
+/// - an ordinary table that has or once had inheritance children.
 const UNPUBLISHED_TABLE_SQL: &str = "\
 SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid
                                WHERE pnpubid = publication.oid AND nspname = $2::text::name) AS is_implicit,
@@ -54,9 +59,9 @@ pub struct StreamedTable {
     pub name: TableName,
     /// The transaction that wrote the row.
     pub xid: u32,
-    /// The relay has read this OID under a name that is still configured.
+    /// Whether this is a renamed outbox table: the relay has read the same OID before, under a name that is still configured.
     pub is_renamed: bool,
-    /// The stored state has its OID, or a name or pattern that matches it.
+    /// Whether the relay's stored state refers to this table, by its OID, its name or a matching pattern.
     pub is_known: bool,
 }
 
@@ -84,6 +89,7 @@ struct UnpublishedTableFacts {
     may_be_member: bool,
 }
 
+/// Decides from the current catalogs whether the rows of `table` belong to a configured table.
 pub async fn identify_unconfigured_table(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -99,6 +105,7 @@ pub async fn identify_unconfigured_table(
         return Ok(UnconfiguredTable::PartOf(root));
     }
 
+    // A table that is still published was left out of the configuration on purpose, unless it is a renamed outbox.
     if is_published(session, publication, name).await? {
         return Ok(if table.is_renamed {
             UnconfiguredTable::Ambiguous(renamed_table_failure(name))
@@ -120,8 +127,10 @@ pub async fn identify_unconfigured_table(
         .await?;
     let facts: UnpublishedTableFacts = fact_rows.into_iter().next().unwrap_or_default();
 
-    // A table is ignored only if neither the stored state nor the publication listed it, and it cannot have held new rows
-    // of a configured table.
+    // The name is no longer published. Its rows can safely be ignored only if all of the following holds:
+    // - The stored state does not refer to the table.
+    // - The publication is implicit, so it would have streamed the table without anyone choosing it.
+    // - The table cannot have been part of a configured table, or it is `pg_repack`'s copy, which only duplicates other rows.
     let is_outside_outbox = !facts.may_be_member || is_repack_copy(name);
     if !table.is_known && facts.is_implicit && is_outside_outbox {
         info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
@@ -185,7 +194,9 @@ fn renamed_table_failure(name: &TableName) -> Failure {
 
 /// Returns the failure for a table that is neither configured nor published any more.
 ///
-/// Both delivering and skipping its rows require a published table of that name, so the fix recreates one.
+/// The fix creates and publishes a table of that name again. The relay then delivers the old rows if the operator adds the name to
+/// the configuration, and otherwise ignores them as those of an unrelated table.
+///
 /// `template_table` is the quoted name of a configured table to copy, and `rows` is a phrase such as "its 3 rows".
 fn vanished_table_failure(
     publication: &str,
@@ -201,6 +212,7 @@ fn vanished_table_failure(
         statements.push(format!("CREATE SCHEMA IF NOT EXISTS {}", escape_identifier(&name.schema)));
         statements.push(format!("CREATE TABLE {} ({})", name.sql(), like.unwrap_or_default()));
     }
+    // Only a newly created table in an implicit publication is published without being added.
     if facts.exists || !facts.is_implicit {
         statements.push(add_table_sql(publication, name));
     }

@@ -1,7 +1,7 @@
 //! Tests the pgoutput decoder with recorded streams and malformed messages.
 //!
-//! The streams were recorded with `pg_logical_slot_peek_binary_changes` on PostgreSQL 15 and 18, which 19 matches. Each line
-//! is one message in hex. Each stream is one transaction with an origin, a custom type and every kind of change.
+//! The streams were recorded with `pg_logical_slot_peek_binary_changes` on PostgreSQL 15 and 18. Version 19 has the same format as 18.
+//! Each line is one message in hex. Each stream is one transaction with an origin, a custom type and every kind of change.
 
 use super::*;
 use crate::primitives::lsn::Lsn;
@@ -76,6 +76,7 @@ fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
     ]
 }
 
+/// Asserts that `stream` decodes to the expected transaction. The other arguments are what the server assigned during the recording.
 #[track_caller]
 fn assert_decodes_recording(stream: &str, xid: u32, commit_lsn: &str, end_lsn: &str) {
     let commit_lsn: Lsn = commit_lsn.parse().unwrap();

@@ -1,7 +1,10 @@
 //! Derives a table's *coverage* from the system catalogs: which of its rows and columns a publication streams.
 //!
 //! `facts.sql` takes a list of *requested* tables, and returns one row for each of them and for each of their inheritance
-//! children. It only collects facts, so that the rules can be tested without a server.
+//! children. The query only collects facts. The rules are in Rust, so that they can be tested without a server.
+//!
+//! A publication *lists* a table if it has an *entry* for it: a row of `pg_publication_rel` or `pg_publication_namespace`. A table is
+//! *included* if the publication applies to it or to an ancestor, and *published* if its rows are streamed under its own name.
 
 #[cfg(test)]
 mod tests;
@@ -20,7 +23,7 @@ const FACTS_SQL: &str = include_str!("facts.sql");
 pub(super) struct RelationFacts {
     /// The position, in the list of requested tables, of this table or of the one that it inherits from.
     pub(super) index: usize,
-    /// Its name, if it is an inheritance child of the requested table.
+    /// The name of the inheritance child that this row describes, or `None` if the row describes the requested table itself.
     pub(super) child: Option<TableName>,
     /// The publication, and its entries for this table, its ancestors and its inheritance children.
     family: Family,
@@ -77,7 +80,6 @@ impl RelationFacts {
     /// Derives what the publication streams of this table.
     pub(super) fn coverage(&self) -> TableCoverage {
         let family = &self.family;
-        // A table is *included* if the publication has it or an ancestor, and *published* if it streams under its own name.
         let is_published = family.is_published();
         let is_streamed = |column: &AttributeRow| is_published && self.includes_column(column);
         let leaves = self.partition_tree.iter().filter(|node| node.kind == RelationKind::Ordinary);
@@ -133,6 +135,7 @@ impl RelationFacts {
         if has_leaves && self.family.is_included() {
             return true;
         }
+        // A partition may also be listed on its own. In a publication of all tables, that entry would exclude the partition instead.
         !self.family.has_all_tables() && self.partitions().any(|node| node.is_listed)
     }
 

@@ -42,6 +42,7 @@ impl TableCoverage {
         columns: &[String],
     ) -> Option<(String, String)> {
         let table = table.sql();
+        // Find the required columns that are not published. The generated ones are kept apart, because they need another fix.
         let (generated, plain): (Vec<&String>, Vec<&String>) =
             columns.iter().partition(|column| self.unpublished_generated_columns.contains(column));
         let mut omitted_columns = plain;
@@ -59,7 +60,7 @@ impl TableCoverage {
             let problem = format!("is not in publication `{publication}`");
             (problem, alter_publication_fix(publication, &format!("ADD TABLE {table}")))
         } else if !self.is_published && self.publishes_partitions {
-            // The relay cannot rely on partition names: once a partition is dropped, its table can no longer be found.
+            // The relay cannot rely on partition names: once a partition is dropped, the catalogs no longer say which table it was part of.
             let problem = format!(
                 "is partitioned and publication `{publication}` has `publish_via_partition_root` \
                  off, so its rows would be published under the partition names"
@@ -130,7 +131,8 @@ impl TableCoverage {
     /// Whether the table is not published, and `ALTER PUBLICATION … ADD TABLE` would publish it.
     pub(super) fn is_unlisted(&self) -> bool {
         let is_left_out = !self.is_published && !self.publishes_partitions;
-        is_left_out && self.include_clause.is_none() && self.unpublishable_kind().is_none()
+        let is_for_all_tables = self.include_clause.is_some();
+        is_left_out && !is_for_all_tables && self.unpublishable_kind().is_none()
     }
 
     /// Names the kind of relation, such as "a view", if PostgreSQL cannot replicate it.

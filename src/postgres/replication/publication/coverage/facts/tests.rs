@@ -79,6 +79,7 @@ fn a_table_is_covered_by_name_by_schema_or_with_all_tables() {
     assert_coverage(&[&unlisted, &all_tables], Some("10/20/21"), None);
     assert_coverage(&[&unlisted], None, Some("is not in publication"));
     assert_coverage(&[&unlisted, &no_publication], None, Some("is not in publication"));
+    // In a publication of all tables, an entry excludes its table. The fix removes this table (`a`, OID 10) from `EXCEPT`, and keeps `b`.
     assert_coverage(&[&all_tables, &exceptions], None, Some("EXCEPT (TABLE b)"));
     assert_coverage(&[&unlisted, &all_tables, &unlogged], None, Some("an unlogged table"));
     assert_coverage(&[&unlisted, &view], None, Some("a view"));
@@ -104,7 +105,8 @@ fn partitions_must_be_streamed_under_the_configured_name() {
         Some("partition names"),
     );
     assert_coverage(&[&root, &leaves, &unlogged], None, Some("unlogged partition"));
-    // Here the configured table is itself a partition. Via the root, its rows would arrive under its parent's name.
+    // Here the configured table is itself a partition, and its parent's entry 99 becomes part of the fingerprint. With
+    // `publish_via_partition_root`, which `facts` sets by default, the rows arrive under the parent's name, so the table is omitted.
     assert_coverage(&[&parent, &not_via_root], Some("10/20/21/99/100"), None);
     assert_coverage(&[&parent], Some("10/20/21/99/100"), Some("is not in publication"));
 }
@@ -117,6 +119,7 @@ fn each_inheritance_child_needs_its_own_entry() {
     );
     let unlisted = ("/family/children", json!([table_facts(11, "r", None)]));
 
+    // The children's entries are ordered by table OID: entry 60 of table 11, and then entry 50 of table 12.
     assert_coverage(&[&listed], Some("10/20/21/100#60/50"), None);
     assert_eq!(facts(&[&unlisted]).family.fingerprint(), None);
 }
@@ -124,6 +127,7 @@ fn each_inheritance_child_needs_its_own_entry() {
 #[test]
 fn a_needed_column_must_be_published() {
     let only_id = ("/family/table/table_entry/columns", json!([1]));
+    // These changes set `attgenerated` for `payload`, which has index 1 in `columns`.
     let stored = ("/columns/1/generated", json!("s"));
     let virtual_column = ("/columns/1/generated", json!("v"));
     let with_generated = ("/publishes_generated", json!(true));
