@@ -348,10 +348,16 @@ impl Comparison<'_> {
     }
 
     /// Returns the event's topic, or `None` if the event is not compared. It also records, for the report, the events of
-    /// RabbitMQ sinks and the topics without an ID header.
+    /// sinks other than Kafka, and the topics without an ID header.
     fn topic_to_compare(&mut self, location: &MessageLocation) -> Option<ComparedTopic> {
         let sink = usize::from(location.sink.0);
-        let Destination::Topic(name) = &location.destination else {
+        let is_kafka_sink = self.logs.contains_key(&sink);
+        // NATS subjects and HTTP paths are `Destination::Topic` too, so the kind of destination does not identify the sink.
+        let kafka_topic = match &location.destination {
+            Destination::Topic(name) if is_kafka_sink => Some(name),
+            _ => None,
+        };
+        let Some(name) = kafka_topic else {
             let name = self.config.sinks.get(sink).map(|(name, _)| name.clone())?;
             let unread_events = self.report.not_read.entry(name).or_default();
             if self.is_first_pass {
@@ -359,9 +365,8 @@ impl Comparison<'_> {
             }
             return None;
         };
-        let is_kafka_sink = self.logs.contains_key(&sink);
         let is_filtered_out = self.filter.topic.as_ref().is_some_and(|wanted| **wanted != **name);
-        if !is_kafka_sink || is_filtered_out {
+        if is_filtered_out {
             return None;
         }
         let route = self.config.routes.get(usize::from(location.route.0))?;

@@ -8,6 +8,7 @@ mod filtered;
 mod migration;
 mod history;
 mod earlier_routes;
+mod other_sinks;
 mod missing_events;
 mod skipped_rows;
 
