@@ -1,13 +1,16 @@
-//! Builds [`Queues`] with one blocked key, for the unit tests of parking and its status.
+//! Builds [`Queues`] with one blocked key, and events to put into them, for the unit tests of parking and its status.
+
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::{Cause, GroupId, HeldEvent, LoadCapacity, QueueId, Queues, StoredQueue};
-use crate::outbox::Place;
+use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::parked::ParkedTotals;
+use crate::primitives::window::WindowReservation;
+use crate::relay::parked::{ParkedState, ParkedTotals};
 use crate::routing::SinkIndex;
 
 /// Queues in which a single key has parked events.
@@ -54,5 +57,36 @@ impl ParkedKey {
         // One successful delivery makes the group count as recovered.
         key.queues.groups.get_mut(key.group).on_success();
         key
+    }
+}
+
+/// Returns a row whose shape has no columns, for tests in which at most the size of `tuple` matters.
+pub fn placeholder_row(tuple: Tuple) -> OutboxEvent {
+    let shape = Shape {
+        schema: "public".to_owned(),
+        table: "outbox".to_owned(),
+        columns: Vec::new(),
+        roles: [const { RoleSource::Missing }; 5],
+        created_at: None,
+        receipt_time: None,
+        declarations: Vec::new(),
+    };
+    OutboxEvent { shape: Arc::new(shape), tuple }
+}
+
+/// Returns an event that waits in memory and has not failed itself. `number` is both its sequence number and its ID.
+pub fn held_event(number: u64, now: Instant) -> HeldEvent {
+    HeldEvent {
+        number,
+        place: Place { commit_lsn: Lsn::new(number), ordinal: 0 },
+        event: placeholder_row(Tuple::from_values([])),
+        transaction: Transaction::default(),
+        id: number.to_string(),
+        destination: "orders".to_owned(),
+        rejection: None,
+        state: ParkedState::Parked,
+        has_omitted_value: false,
+        waiting_since: now,
+        reservation: WindowReservation::default(),
     }
 }

@@ -72,6 +72,16 @@ impl HeldEvents {
         part_starts.into_iter().flatten().map(|event| event.place).min()
     }
 
+    /// Finds the event with this sequence number.
+    pub(super) fn find(&self, number: u64) -> Option<&HeldEvent> {
+        if self.writing_count > 0 {
+            // The two parts are sorted separately, so a binary search over both could miss the event.
+            return self.events.iter().find(|event| event.number == number);
+        }
+        let index = self.events.binary_search_by_key(&number, |event| event.number).ok()?;
+        self.events.get(index)
+    }
+
     /// Whether one of the events has halted the relay.
     pub(super) fn is_halted(&self) -> bool {
         self.events.iter().any(|event| event.state == ParkedState::Halted)

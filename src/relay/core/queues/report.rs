@@ -267,10 +267,7 @@ impl Queues {
 
     /// Finds the held event with this sequence number. Returns it, its sink if it has a route, and the reason why it waits.
     pub fn find_held(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, String)> {
-        let (id, event) = self.held.iter().find_map(|(id, held)| {
-            let index = held.events.binary_search_by_key(&number, |event| event.number).ok()?;
-            Some((id, held.events.get(index)?))
-        })?;
+        let (id, event) = self.held.iter().find_map(|(id, held)| Some((id, held.find(number)?)))?;
 
         // A dead letter has no group, and waits only for room in the store.
         let cause = self.group_of(*id).and_then(|group| self.groups.cause(group));
@@ -369,7 +366,7 @@ mod tests {
 
     use super::*;
     // `ParkedKey::after_outage` builds queues in which one key has parked events, and its destination has recovered.
-    use crate::relay::core::queues::fixture::ParkedKey;
+    use crate::relay::core::queues::fixture::{ParkedKey, held_event};
     use crate::relay::parked::ParkedTotals;
 
     /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status while every broker is up.
@@ -418,6 +415,23 @@ mod tests {
         let status = status_at(&mut queues, now);
         assert!(!status.obstacles[0].catching_up);
         assert_ne!(status.obstacles[0].fix.as_deref(), Some(NO_ACTION));
+    }
+
+    #[test]
+    fn an_event_is_found_while_newer_ones_of_its_key_are_being_written() {
+        let now = Instant::now();
+        let ParkedKey { mut queues, queue, .. } = ParkedKey::after_outage(now);
+        let held = queues.held.entry(queue).or_default();
+        held.insert(held_event(2, now));
+        held.insert(held_event(3, now));
+        // Event 1 returns from the sink after the write of the other two has begun, so it is listed behind them.
+        held.writing_count = 2;
+        held.insert(held_event(1, now));
+
+        for number in 1..=3 {
+            let (found, ..) = queues.find_held(number).unwrap();
+            assert_eq!(found.number, number);
+        }
     }
 
     #[test]

@@ -7,13 +7,12 @@
 //! Loaded events share a memory limit, the *capacity*, which is the window's bytes and half of its events. One destination
 //! may take half of the capacity that the others leave free. `Queues` tracks the waiting keys, and schedules their loads.
 
-use std::sync::Arc;
-
 use super::*;
-use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::outbox::{Transaction, Tuple, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::core::queues::fixture::placeholder_row;
 use crate::relay::core::queues::{LoadCapacity, StoredQueue};
 use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState, ParkedTotals};
@@ -31,19 +30,10 @@ fn place(key: u64, ordinal: u32) -> Place {
 
 /// Returns a parked event in which only the place and the size of the row matter. The other fields are placeholders.
 fn parked_event(place: Place, tuple: Tuple) -> ParkedEvent {
-    let shape = Shape {
-        schema: "public".to_owned(),
-        table: "outbox".to_owned(),
-        columns: Vec::new(),
-        roles: [const { RoleSource::Missing }; 5],
-        created_at: None,
-        receipt_time: None,
-        declarations: Vec::new(),
-    };
     ParkedEvent {
         place,
         transaction: Transaction::default(),
-        event: OutboxEvent { shape: Arc::new(shape), tuple },
+        event: placeholder_row(tuple),
         id: place.to_string(),
         sink: None,
         destination: String::new(),
