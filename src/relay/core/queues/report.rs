@@ -225,10 +225,12 @@ impl Queues {
             .collect()
     }
 
-    /// The relay's state if there are halting events, with a reason that names the oldest few. It is `Blocked` if all the named
+    /// The relay's state if there are halting events, with a reason that names a few of them. It is `Blocked` if all the
     /// events have transient failures, which need no operator, and `Halted` otherwise.
     pub fn halted_state(&self) -> Option<State> {
         let mut halting = self.halting_events();
+        // Move the transient failures to the end, so that they cannot hide an event that needs an operator.
+        halting.sort_by_key(|event| event.failure.class() == FailureClass::Transient);
         let more = halting.len().saturating_sub(MAX_NAMED_EVENTS);
         halting.truncate(MAX_NAMED_EVENTS);
         if halting.is_empty() {
@@ -366,8 +368,9 @@ mod tests {
 
     use super::*;
     // `ParkedKey::after_outage` builds queues in which one key has parked events, and its destination has recovered.
+    use crate::primitives::timestamp::Timestamp;
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
-    use crate::relay::parked::ParkedTotals;
+    use crate::relay::parked::{ParkedTotals, Refusal};
 
     /// Checks on the catch-up and on pending store jobs, as every tick does, and returns the status while every broker is up.
     fn status_at(queues: &mut Queues, now: Instant) -> ParkedStatus {
@@ -432,6 +435,32 @@ mod tests {
             let (found, ..) = queues.find_held(number).unwrap();
             assert_eq!(found.number, number);
         }
+    }
+
+    #[test]
+    fn older_transient_failures_do_not_hide_an_event_that_needs_an_operator() {
+        let now = Instant::now();
+        let ParkedKey { mut queues, queue, .. } = ParkedKey::after_outage(now);
+        let mut failures = vec![Failure::transient("no leader"); MAX_NAMED_EVENTS];
+        failures.push(Failure::new(FailureClass::Poison, "invalid record"));
+        let failed_at = Timestamp::from_micros(0);
+        for (number, failure) in (1..).zip(failures) {
+            let mut event = held_event(number, now);
+            event.state = ParkedState::Halted;
+            event.rejection = Some(Refusal {
+                failure,
+                attempts: 1,
+                first_failed_at: failed_at,
+                last_failed_at: failed_at,
+                letter: None,
+            });
+            queues.held.entry(queue).or_default().insert(event);
+        }
+
+        let Some(State::Halted { reason, .. }) = queues.halted_state() else {
+            panic!("the relay is not halted")
+        };
+        assert!(reason.contains("invalid record"), "{reason}");
     }
 
     #[test]
