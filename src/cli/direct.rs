@@ -37,9 +37,8 @@ use crate::report::finding::Finding;
 /// The minimum time between two lines that report the number of delivered events.
 const COUNT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-// These options take the place of a configuration file's sink, table, slot and mode. `run` and `init` both include them.
 // `requires = "direct"` names a clap argument group, and makes an option valid only with `run --url` or `init --example`.
-/// What a file would say, beside the database's URL.
+/// The options of `run` and `init` that take the place of a configuration file's sink, table, slot and mode.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DirectArgs {
     /// Send events to this Kafka cluster, creating missing topics

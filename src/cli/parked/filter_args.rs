@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args};
 
 use crate::relay::parked::ParkedFilter;
 
-/// Filters of a list, which shows everything if there are none: all of them must hold.
+/// Selects the parked events to list. An event must match every option, and without options, all events are listed.
 #[derive(Clone, Debug, Args)]
 pub(super) struct FilterArgs {
     /// Only the event with this ID; can be repeated.
@@ -37,8 +37,7 @@ impl FilterArgs {
     }
 }
 
-// The selection of `retry` and `skip`, which is either the options above or `--all`.
-/// The same for what changes something: there, everything has to be asked for.
+/// Selects the parked events for `retry` and `skip`. These commands change events, so they require a filter or `--all`.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("chosen")
     .args(["id", "table", "key", "to", "cause", "all"])

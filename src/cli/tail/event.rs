@@ -21,7 +21,7 @@ use crate::sink::stdout::JsonLine;
 /// How much of a payload the text output shows.
 const MAX_PAYLOAD_CHARS: usize = 300;
 
-/// Which events to show: all of these must hold.
+/// Selects the events that `tail` shows. An event must match every option.
 #[derive(Debug, Args)]
 pub(super) struct TailFilter {
     /// Show only events with this aggregate ID or message key
