@@ -41,7 +41,8 @@ pub fn qualified(table: &TableConfig) -> String {
 
 /// Quotes `text` as an SQL literal that is valid under either value of `standard_conforming_strings`.
 ///
-/// The result has no backtick and no ASCII control character, so it can be pasted from a printed fix.
+/// Backticks and ASCII control characters become octal escapes. A printed fix encloses its SQL in backticks, and an operator must be
+/// able to copy that SQL from a terminal.
 pub fn literal(text: &str) -> String {
     let needs_escape = |c: char| matches!(c, '\\' | '`') || c.is_ascii_control();
     // The three extra bytes are for the prefix `E` and the two quotes.
@@ -100,6 +101,7 @@ mod tests {
     #[test]
     fn a_literal_escapes_quotes_backticks_and_control_characters() {
         assert_eq!(literal("it's"), "'it''s'");
+        // In octal, `\140` is the backtick and `\012` the newline.
         assert_eq!(literal("`a\\\n1"), r"E'\140a\\\0121'");
     }
 

@@ -11,9 +11,11 @@ pub const RESTORE_SEARCH_PATH_SQL: &str = "SET LOCAL search_path TO DEFAULT; ";
 
 /// Returns the columns of a unique index that identifies every row of the table `$1`.`$2`.
 ///
-/// The index must be valid, without a predicate or expressions, and its columns must be `NOT NULL`, apart from the event
-/// ID column `$3` (`is_total`). An index on `$3` alone is preferred, and then the primary key. A table with inheritance
-/// children has no such index, because a unique index does not span them.
+/// The index must be valid, and have no predicate or expressions. A unique index allows repeated NULLs, so each of its key columns
+/// must also be `NOT NULL` or be the event ID column `$3`. The query calls that condition `is_total`.
+///
+/// An index on `$3` alone is preferred, and then the primary key. A table with inheritance children has no suitable index, because a
+/// unique index does not span the children.
 const UNIQUE_KEY_SQL: &str = "\
 SELECT key.columns
 FROM pg_index AS index

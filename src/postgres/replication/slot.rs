@@ -3,8 +3,10 @@
 //! Creating a slot waits for every transaction that is open at that moment, so those transactions are logged meanwhile.
 //!
 //! The module also defines *tagged* positions. WAL records are aligned to 8 bytes, so the relay can confirm a position 1 or
-//! 2 bytes before an aligned one, and still skip the same commits. A new slot never starts at such a position, so a tag
-//! proves to the next process that a relay last moved the slot.
+//! 2 bytes before an aligned one, and the stream still resumes with the same transaction. A new slot never starts at such a position, so a
+//! tag proves to the next process that a relay last moved the slot.
+//!
+//! The usual tag is 1 byte short. A tag of 2 bytes also says that the relay has confirmed events without storing their receipts.
 
 mod waited_for;
 
@@ -104,7 +106,7 @@ pub struct SlotInfo {
 /// The backend that holds a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Holder {
-    /// The process on the database server. Killing it makes PostgreSQL restart, so never advise stopping it.
+    /// The process on the database server. Messages must not suggest killing it, because a killed backend makes PostgreSQL restart.
     pub pid: i32,
     pub application_name: Option<String>,
     /// `None` for a Unix socket, and for another role's connection without `pg_monitor`.
@@ -212,9 +214,10 @@ pub async fn create(
         tokio::select! {
             outcome = &mut creating => break outcome,
             _ = log_timer.tick() => {
-                // A failed lookup must not end the wait: the server would still create the slot, which would lack relay state.
+                // A failed lookup is ignored. If this function returned now, the server would still create the slot, but the caller
+                // would not record it in the relay's stored state.
                 let found = find_and_log_blockers(watcher, name, pid).await.unwrap_or_default();
-                // A lookup just after the timeout finds nothing, and the error must still name the transaction.
+                // A lookup just after the timeout finds nothing. The previous result is kept, so that the error can name the blocker.
                 if !found.is_empty() {
                     blockers = found;
                 }
@@ -280,8 +283,8 @@ pub fn tagged(position: Lsn) -> Lsn {
     Lsn::new(align_down(position).saturating_sub(TAG_OFFSET_BYTES))
 }
 
-/// Returns a tagged form of `position` that also tells the next process that receipts were discarded, which the stored
-/// state does not record yet.
+/// Returns `position` with the 2-byte tag. The relay uses this tag if it has discarded receipts instead of storing them, and has not
+/// recorded that loss in the stored state yet. The next process can then learn of the loss from the slot.
 pub fn tagged_without_receipts(position: Lsn) -> Lsn {
     Lsn::new(align_down(position).saturating_sub(NO_RECEIPTS_TAG_OFFSET_BYTES))
 }
@@ -344,6 +347,7 @@ pub async fn count_events(
 
 /// Drops the slot `name` if the SQL `condition` holds. Fails if a client is reading the slot.
 pub async fn drop_slot(session: &SqlSession, name: &str, condition: &str) -> Result<(), Failure> {
+    // A local commit keeps the statement from waiting for a synchronous standby.
     let sql = format!(
         "SET LOCAL synchronous_commit = local; SELECT pg_drop_replication_slot({}) WHERE {condition}",
         literal(name)

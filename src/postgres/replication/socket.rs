@@ -54,7 +54,8 @@ impl Socket {
     /// coalesces its messages. That permanently disables the kernel's autotuning.
     pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
         let mut buffer = None;
-        // Large segments would stall in a small window.
+        // `receive_buffer` returns a size only for a nearby server. The small segment size must also have taken effect: if only a few
+        // segments fit into the window, the server can stall while it waits for room for a whole segment.
         if let Some(bytes) = receive_buffer(round_trip)
             && self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT_BYTES)
             && self.stream.set_recv_buffer_size(bytes).is_ok()
@@ -174,7 +175,7 @@ mod tests {
             let read = socket.read(&mut buffer).unwrap();
             String::from_utf8(buffer[..read].to_vec()).unwrap()
         };
-        // The first read does not pause. It empties the socket, so the second one does.
+        // A read pauses only if the previous read emptied the socket. The first read therefore returns at once, and the second pauses.
         server.write_all(b"a").unwrap();
         assert_eq!(read(), "a");
         server.write_all(b"b").unwrap();

@@ -18,7 +18,9 @@ use crate::primitives::failure::Failure;
 const HOST_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a [`ServerRow`] for the slot `$1`. It reads the slot as JSON, because PostgreSQL 16 and older lack some columns.
-/// A failover slot cannot be created on a standby, so an unsynchronized one remains from the server's time as the primary.
+///
+/// A standby gets failover slots only by synchronization. If it has a failover slot that is not `synced`, that slot must be left
+/// over from when the server was the primary, and the query reports it as `stale`.
 const SERVER_SQL: &str = "\
 SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
        extract(epoch FROM pg_postmaster_start_time())::text AS started,

@@ -39,7 +39,8 @@ pub struct Stream {
     /// The unconsumed rest of the current chunk. Its first `filled` bytes came from the server, and the others are zeros.
     chunk: BytesMut,
     filled: usize,
-    /// The window space of the current chunk. It accounts for all frames returned since the last [`Stream::fill`].
+    /// The window space that is reserved for the current chunk. The frames returned since the last [`Stream::fill`] are slices of that
+    /// chunk, so this reservation also covers their memory.
     pub reservation: WindowReservation,
     window: Window,
     /// A frame above this size, including its headers, is oversized.
@@ -155,6 +156,7 @@ impl Stream {
             self.oversized = Some(OversizedMessageReader::new(frame_bytes - FRAME_HEADER_BYTES));
             return self.next_frame();
         }
+        // Any other frame, such as an error, must be buffered whole. It may fill one chunk even if the configured limit is lower.
         if frame_bytes > self.max_frame_bytes.max(CHUNK_BYTES) {
             return Err(protocol_error(&format!("oversized message of {frame_bytes} bytes")));
         }
@@ -245,6 +247,7 @@ impl Stream {
         let is_too_small = self.chunk.len() < needed;
         let is_nearly_full = self.chunk.len() - self.filled < MIN_FREE_BYTES;
         let is_mid_frame = needed > FRAME_HEADER_BYTES && self.filled < needed;
+        // A nearly full chunk would allow only tiny reads. It is still kept to finish a frame that fits, which saves copying that frame.
         let must_replace = is_too_small || (is_nearly_full && !is_mid_frame);
         must_replace.then(|| needed.max(CHUNK_BYTES))
     }

@@ -7,12 +7,14 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// An SQL condition on a row of `pg_stat_activity` with the alias `activity`: the walsender is decoding. Its waits for WAL,
-/// the client or a standby all have the type `Client`. A role can check its own sessions without `pg_monitor`.
+/// An SQL condition that holds while a walsender is decoding. The query must alias its row of `pg_stat_activity` as `activity`.
+///
+/// A walsender that waits for WAL, its client or a standby has the wait event type `Client`, and `Activity` means that it idles in its
+/// main loop. A role can see these columns for its own sessions without `pg_monitor`.
 pub const IS_BUSY_SQL: &str = "(activity.state = 'active' AND coalesce(activity.wait_event_type, '') NOT IN ('Client', 'Activity'))";
 
-/// The first releases of PostgreSQL 15, 16 and 17 that pass concurrent DDL on to the transactions being decoded, without the
-/// memory leak of the releases before them.
+/// The first minor releases of PostgreSQL 15, 16 and 17 that can safely stream a transaction before it commits. Earlier releases
+/// have one of two bugs in cache invalidation: they can omit rows after concurrent DDL, or they leak memory.
 const FIRST_STREAMING_SAFE_VERSIONS: [i32; 3] = [150_014, 160_010, 170_006];
 
 /// One sample of the walsender's state and of the server's WAL.
@@ -50,6 +52,7 @@ impl WalsenderProbe {
             is_synchronous: matching_standby_name(row.get(0), application_name).is_some(),
             is_busy: row.get(1),
             wal_end: Lsn::new(row.get::<_, i64>(2).cast_unsigned()),
+            // The value -1, which means unlimited, fails the conversion and becomes `None`.
             slot_limit: row.get::<_, i64>(3).try_into().ok(),
         })
     }

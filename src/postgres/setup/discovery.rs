@@ -133,8 +133,9 @@ pub async fn polling_relay_name(session: &SqlSession, dbname: &str) -> Result<St
     if relays.iter().any(|relay| relay.row.slot == free) {
         return Ok(free);
     }
-    // Look for a polling relay without a configuration file. The default names are endless, so the search covers the two
-    // unnumbered ones, and one more for each stored relay.
+    // Look for the state of an earlier polling relay that ran without a configuration file. Such a relay owns no slot, and its kind
+    // of deployment is not `Configured`. The sequence of default names is endless, so the search needs a limit: it tries the two
+    // unnumbered names, and as many numbered names as there are stored relays.
     for name in default_names(dbname).take(relays.len() + 2) {
         if let Some(relay) = relays.iter().find(|relay| relay.row.slot == name)
             && !relay.may_own_slot()

@@ -19,8 +19,10 @@ use crate::primitives::failure::Failure;
 const ERROR_CONTEXT: &str = "creating an index";
 const DROP_INVALID_INDEX_FIX: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
 
-/// Returns the name of the newest non-unique index of the table `$1` for the column `$2`. A partial index must have the
-/// column in its predicate, where it appears as `:varattno N`. Any other index must start with the column.
+/// Returns the name of the newest non-unique index of the table `$1` for the column `$2`.
+///
+/// A partial index must have the column in its predicate. `indpred` holds the predicate's parse tree, whose text refers to column
+/// number N as `:varattno N`. For any other index, `indpred` is NULL, and the index must start with the column.
 const NEWEST_INDEX_SQL: &str = "\
 SELECT indexrelid::regclass::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisunique
@@ -35,8 +37,12 @@ WHERE indrelid = $1 AND NOT indisvalid AND NOT indisunique
   AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
 ORDER BY indexrelid DESC LIMIT 1";
 
-/// Returns the next [`UnindexedPartition`], at any depth below the partitioned index `$1`. To find an existing index that
-/// can be attached, it compares definitions from `USING` on, which the regular expression `$2` extracts.
+/// Returns the next [`UnindexedPartition`], at any depth below the partitioned index `$1`.
+///
+/// - `tree` lists that index and all indexes that are attached below it.
+/// - `next` picks a partition whose parent has an invalid index in `tree`, and which has attached no index to it.
+/// - `unattached` looks for an index of that partition with the same definition as the parent's index. Only the part from `USING` on
+///   (`method`) is compared, which the regular expression `$2` extracts.
 const NEXT_PARTITION_SQL: &str = "\
 WITH RECURSIVE tree (index) AS (
     SELECT $1::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = index
@@ -88,12 +94,14 @@ impl IndexBuilder {
         application_name: &str,
         timeout: Duration,
     ) -> Result<Self, Failure> {
+        // With `may_be_pooled: false`, a login through a pooler fails. Trying that first reveals whether there is a pooler.
         let direct = Settings { may_be_pooled: false, ..settings.clone() };
         let (session, is_pooled) = match connect(&direct, application_name).await {
             Err(_) if settings.may_be_pooled => (connect(settings, application_name).await?, true),
             session => (session?, false),
         };
         if !is_pooled {
+            // Zero disables `statement_timeout` and `lock_timeout`.
             let no_timeouts =
                 Limits::INHERITED.with_statement(Duration::ZERO).with_lock(Duration::ZERO);
             session.set_limits(ERROR_CONTEXT, no_timeouts).await?;

@@ -18,8 +18,10 @@ SELECT current_user::text, role.rolreplication OR role.rolsuper
 FROM (SELECT) AS one
 LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
 
-/// Returns the three fields of [`Partitioning`] for the table `$1`.`$2`. Daily partitioning is recognized by the names
-/// `TABLE_default` and `TABLE_YYYYMMDD`, because `pgoutbox drop` removes the maintenance functions but keeps the partitions.
+/// Returns the three fields of [`Partitioning`], in order, for the table `$1`.`$2`.
+///
+/// A table has daily partitions if one partition is named `TABLE_default` and another `TABLE_YYYYMMDD`, whose suffix has 9 characters.
+/// The functions that maintain those partitions would be an unreliable sign, because `pgoutbox drop` removes them and keeps the partitions.
 const PARTITIONING_SQL: &str = "\
 SELECT root.relkind = 'p',
        coalesce(bool_or(leaf.relname::text = root.relname || '_default')
@@ -89,7 +91,8 @@ pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
 /// Runs `sql`, which creates or alters the publication. It fails without committing if the application's updates or
 /// deletes would then fail on a table without a replica identity.
 ///
-/// `already_affected` lists the tables where they fail already, each with its relations that lack an identity.
+/// `already_affected` lists the tables that had this problem before, and so do not prevent the change. Each comes with the relations
+/// that lack a replica identity: the table itself, or some of its partitions.
 pub async fn change_publication(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -137,6 +140,7 @@ pub async fn count_rows(
         });
     match counted {
         Ok(rows) => Ok(Some(rows)),
+        // The statement timeout of `store::count_rows` has expired.
         Err(failure) if failure.error_code() == Some(CANCELED) => Ok(None),
         Err(failure) => Err(failure),
     }

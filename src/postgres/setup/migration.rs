@@ -24,8 +24,10 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
 
     let mut sql = String::new();
     for table in &source.tables {
-        // An existing table must fail the migration, because building its index would block writers.
+        // Remove `IF NOT EXISTS`, so that the migration fails if the table exists. That table may be in use, and the `CREATE INDEX`
+        // below would block its writers.
         sql += &table_sql(table, options.partitioned).replacen("TABLE IF NOT EXISTS", "TABLE", 1);
+        // `Table` is the polling mode. It finds rows by their transaction ID (`xid`), and orders them by their identity column (`seq`).
         if source.mode == SourceMode::Table {
             let name = escape_identifier(&index_name(&table.table));
             sql += &format!(
@@ -42,6 +44,7 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
     } else {
         "state tables"
     };
+    // The application may write events between the migration and `init`. `--existing send` makes the relay deliver those too.
     let existing = if source.slot.is_some() { " --existing send" } else { "" };
     let partitioned = if options.partitioned { " --create-table --partitioned" } else { "" };
     let notify = if options.notify { " --notify" } else { "" };

@@ -32,7 +32,7 @@ const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../migrations/0006_
 
 /// PostgreSQL truncates longer identifiers.
 const MAX_IDENTIFIER_BYTES: usize = 63;
-/// How much of a table's name fits into an identifier, together with a hash and the index suffix.
+/// How much of a table's name fits into an index name: 63 bytes, less 9 for `_` and the hash, and 12 for `_xid_seq_idx`.
 const MAX_INDEX_PREFIX_BYTES: usize = 42;
 
 /// The options of `init` that affect the script.
@@ -240,6 +240,7 @@ fn daily_partitions_sql(tables: &[TableConfig], settings: &Settings) -> String {
     let sql_for_table = |table: &TableConfig| {
         let grants = partition_grants(table, settings).into_iter();
         let grants: String = grants.map(|(grant, _is_granted_query)| grant + ";\n").collect();
+        // The functions are overloaded for each table's row type, so the argument `NULL::table` selects the table.
         let functions = partition_functions_sql(table);
         let name = qualified(table);
         format!(
@@ -272,6 +273,7 @@ mod tests {
 
     #[test]
     fn long_table_names_get_distinct_index_names() {
+        // The two table names have 62 bytes, and differ only in the last. The `a` makes the prefix limit fall inside a two-byte `é`.
         let [first, second] = [1, 2].map(|n| index_name(&format!("a{}{n}", "é".repeat(30))));
         assert!(first.len() <= 63, "{first}");
         assert_ne!(first, second);

@@ -72,12 +72,13 @@ pub struct PollingSetup {
     pub settings: Settings,
     pub application_name: String,
     pub source: PostgresConfig,
-    /// Receives the digests of the latest settled events, if a slot may stream them again.
+    /// The poller appends the digests of its settled events here, so that a later session can suppress those events if the slot streams
+    /// them again. It is `None` if no slot will do so.
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
-    /// The tables for which the session could not determine at its start which rows are already parked, each with the
-    /// failure. This session must not read them.
+    /// At its start, a session compares each table's rows with the parked events, so that it does not send those rows again. This lists
+    /// the tables for which that comparison failed, each with the failure. The session must not read them.
     pub uncompared: HashMap<TableName, Failure>,
-    /// Recognizes the rows that are already parked, by table OID, if the parked events were read when the session started.
+    /// The result of that comparison, by table OID: a filter that recognizes the rows whose events are already parked.
     pub parked_digests: HashMap<u32, CopyFilter>,
 }
 
@@ -91,7 +92,7 @@ pub struct TableSource {
     confirmed: Option<watch::Sender<Position>>,
     /// Receives the poller's result. `None` once that has been received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
-    /// Whether the poller failed at a row that the server cannot send.
+    /// Whether the poller failed at an *unsendable* row: one that the server cannot return, for example because of its encoding or size.
     failed_at_unsendable_row: bool,
 }
 

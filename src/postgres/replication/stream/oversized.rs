@@ -129,6 +129,7 @@ impl OversizedMessageReader {
                 else {
                     return Ok(false);
                 };
+                // The five `_` skip the `I` and the relation ID.
                 let [_, _, _, _, _, b'N', count_high, count_low] = *header else {
                     return Err(Malformed);
                 };
@@ -189,8 +190,10 @@ impl OversizedMessageReader {
     }
 }
 
-/// Returns a logical message without its content, and with a private type byte in place of `M` to signal that. Returns
-/// `None` if the prefix is longer than any that can be configured, so that the message cannot be an event.
+/// Returns a logical message without its content. Its type byte `M` becomes `OMITTED_MESSAGE_TAG`, which tells the decoder that no
+/// content follows the length.
+///
+/// Returns `None` if the prefix is longer than any that can be configured, because such a message cannot be an event.
 fn shorten_logical_message(message: &[u8]) -> Option<impl Iterator<Item = u8>> {
     let prefix_area = message.get(PREFIX_OFFSET..MAX_LOGICAL_HEADER_BYTES - LENGTH_BYTES)?;
     let prefix_bytes_with_nul = prefix_area.iter().position(|byte| *byte == 0)? + 1;
@@ -253,7 +256,8 @@ mod tests {
             else {
                 panic!("not an insert");
             };
-            let tuple = Tuple::parse(row, 4).unwrap();
+            let column_count = 4;
+            let tuple = Tuple::parse(row, column_count).unwrap();
             let values: Vec<_> = tuple.values().collect();
             let expected =
                 [Value::Text(b"id-1"), Value::Null, Value::Omitted(100_000), Value::Text(b"order")];

@@ -17,11 +17,12 @@ use crate::postgres::table::{Catalog, StatusColumn, Table};
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
 
-/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`.
+/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`. An index must pass two tests:
 ///
-/// A partial index must have the column in its predicate (`:varattno N`), and any other index must start with it. The index
-/// must also have PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the index has an
-/// expression, or its name is over 60 bytes and so may be truncated.
+/// 1. It is for one of the columns. A partial index must have the column in its predicate, whose parse tree (`indpred`) refers to
+///    column number N as `:varattno N`. Any other index must start with the column.
+/// 2. It has PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the index has an expression, or if its name
+///    is over 60 bytes and so may be truncated.
 const INIT_INDEXES_SQL: &str = "\
 SELECT format('%I.%I', nspname, index.relname) AS name, obj_description(indexrelid, 'pg_class') AS comment
 FROM pg_index
@@ -109,6 +110,7 @@ impl LeftoverSearch<'_> {
         table: &Table,
         dropped: &[&StoredState],
     ) -> Result<Vec<DropStep>, Failure> {
+        // The status column in a relay's stored state (`mark`) may differ from the configured one, so both are considered.
         let stored_status_columns =
             dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
         let status_columns = stored_status_columns.chain(StatusColumn::of(table).ok().flatten());
@@ -124,6 +126,7 @@ impl LeftoverSearch<'_> {
             false => ("", "DROP INDEX CONCURRENTLY"),
         };
         let step = |FoundIndex { name, comment }| {
+            // A trial's index is dropped only together with a relay that has stored state.
             if comment.as_deref() == Some(TRIAL_COMMENT) && !dropped.is_empty() {
                 return DropStep::DropLocking(
                     format!("index {name}"),
@@ -176,6 +179,7 @@ fn privileges_step(
             "it also owns or has privileges on {object}, which `init` does not grant; "
         ));
     }
+    // All shards of a set have the same `set_name`, so a set is named only once.
     let mut relay_names: Vec<&str> = remaining.iter().map(|stored| stored.set_name()).collect();
     relay_names.dedup();
     if relay_names.is_empty() {

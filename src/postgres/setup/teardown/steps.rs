@@ -87,7 +87,8 @@ pub async fn execute(
         }
     }
 
-    // Deleting receipts has its own timeouts.
+    // Deleting receipts can take long, so its SQL raises the statement timeout to `REMOVAL_LIMITS`. The client's deadline must allow
+    // for that. `Limits::INHERITED` keeps the SQL session's timeouts.
     let removes_receipts =
         steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
     let limits = if removes_receipts {
@@ -99,8 +100,8 @@ pub async fn execute(
     let Some(slot_session) = slot_session else {
         return run_transaction(session, limits, &(objects_sql + &slots_sql)).await;
     };
-    // Dropping a slot cannot be undone, so a dry run first proves that the other objects can be dropped. Its ROLLBACK undoes
-    // them, because BEGIN takes the preceding statements of the same query into its transaction.
+    // Dropping a slot cannot be undone, so a dry run first proves that the other objects can be dropped. The statements of one query
+    // run in an implicit transaction. The trailing `BEGIN` makes that transaction explicit, and `ROLLBACK` then undoes all of it.
     run_transaction(session, limits, &format!("{objects_sql}BEGIN; ROLLBACK")).await?;
     run_transaction(slot_session, Limits::INHERITED, &slots_sql).await?;
     // The stored state is removed last, because it is the only evidence that the slot belongs to the relay.
@@ -116,9 +117,10 @@ async fn run_transaction(session: &SqlSession, limits: Limits, sql: &str) -> Res
         .await
 }
 
-/// Returns the steps that remove `targets`, which are one relay or the shards of a set, in the order of execution. If
-/// `set` is given, the wakeup triggers of that name are dropped too. The last steps list what is kept, which includes the
-/// privileges of the relay's `role`, if that is known.
+/// Returns the steps that remove `targets`, which are one relay or the shards of a set, in the order of execution.
+///
+/// `set` is the name of the relay or set whose wakeup triggers are dropped too. With `None`, the triggers remain. The last steps list
+/// what is kept, which includes the privileges of the relay's `role`, if that is known.
 pub async fn plan_steps(
     session: &SqlSession,
     set: Option<&str>,
@@ -139,7 +141,7 @@ pub async fn plan_steps(
             target.add_row_deletion_steps(session, &target_names, &mut steps).await?;
     }
 
-    // `None` checks the access of the connected role.
+    // Find out whether the receipt tables exist. `ReceiptAccess::read` takes a role, for which `None` means the connected one.
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
     if has_receipts && let Some(first) = targets.first() {
@@ -196,7 +198,7 @@ impl DropTarget {
         };
 
         let what = format!("publication {name}");
-        // No other client has a use for one shard's rows.
+        // A shard's publication is filtered to that shard's rows, so no other client is expected to read it.
         let belongs_to_shard = source.sharding.has_multiple_shards() || self.is_shard();
         let reader = if belongs_to_shard { None } else { self.other_reader(session, name).await? };
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
@@ -259,6 +261,7 @@ impl DropTarget {
             let (own_rows, other_rows, delete) =
                 relays::plan_removal(session, table, name, target_names).await?;
             rows_of_other_relays += other_rows;
+            // The state tables are `pgoutbox.relay` and `pgoutbox.parked`.
             let what = match *table {
                 "relay" => format!("relay state for slot {name}"),
                 _ => format!("{} of slot {name}", counted(own_rows, "parked event")),
@@ -277,6 +280,7 @@ impl DropTarget {
         session: &SqlSession,
         target_names: &[&str],
     ) -> Result<Option<DropStep>, Failure> {
+        // Receipts are stored under the name of the set, or under the relay's own name if it belongs to no set.
         let Some(relay) = self.membership().map(|it| &it.set).or(self.name.as_ref()) else {
             return Ok(None);
         };

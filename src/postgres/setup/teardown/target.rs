@@ -104,7 +104,8 @@ impl DropTarget {
         self.drops_slot = self.drops_slot && self.has_created_slot();
     }
 
-    /// Whether the relay created its slot. An adopted slot has no `created_at`, and a polling relay owns no slot.
+    /// Whether the relay created its slot. The stored state has no `created_at` if the relay took over a slot that another client had
+    /// created. `may_own_slot` is false for a polling relay, whose name may merely coincide with that of another client's slot.
     fn has_created_slot(&self) -> bool {
         let stored = self.relays.iter().find(|it| Some(&it.row.slot) == self.name.as_ref());
         stored.is_some_and(|stored| stored.row.created_at.is_some() && stored.may_own_slot())
@@ -142,6 +143,7 @@ async fn source_from_stored_state(
         tables: table_names.into_iter().map(to_config).collect(),
         patterns: Vec::new(),
         messages: Vec::new(),
+        // The remaining settings, such as the URL, are those of the configured relay without its sharding.
         ..configured.for_shard(Shard::UNSHARDED)
     }))
 }

@@ -103,7 +103,7 @@ impl DropTarget {
                 .then(|| (UNKNOWN_SOURCES_PROBLEM.to_owned(), RUN_RELAY_FIX.to_owned())));
         };
 
-        // The view has the stored state, and the state with which this configuration would start.
+        // The view has the state as it is stored (`stored`), and that state adjusted to the current configuration and tables (`state`).
         let view = RelayView::read(session, source).await?;
         let has_slot =
             self.slot.as_ref().is_some_and(|slot| slot.is_local_pgoutput() && !slot.is_lost())
@@ -118,11 +118,13 @@ impl DropTarget {
         }
 
         let Some(RelayView { stored, state, catalog, .. }) = &view else { return Ok(None) };
-        // Evaluate the state as if the slot were dropped. That ends the *overlap*, in which the slot still has to send rows that
-        // a backfill has read. A backfill that would then have to be repeated counts as undelivered.
+        // After a backfill, the slot may stream some of the backfilled rows again, which is called the *overlap*. Dropping the slot cuts
+        // the overlap short, so a backfill may have to be repeated. `end_overlap` pins such tables in this copy of the state, so that
+        // their rows count as undelivered.
         let state = &mut state.clone();
         state.end_overlap();
-        // The slot, which was checked above, is more exact than the stored progress. With a slot, only pinned tables remain.
+        // If the relay streams from a usable slot, that slot has all undelivered events of the tables that are not pinned, and was dealt
+        // with above. Only the rows of pinned tables then remain to be counted.
         let is_streamed = has_slot && state.checkpoint.source == Source::Slot;
         let oids = state
             .table_oids()

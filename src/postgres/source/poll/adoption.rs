@@ -39,12 +39,13 @@ impl Poller {
             filter,
             &status_column,
         ) {
-            // This is the error code for a table that no longer matches the relay's description of it.
+            // The code `CHANGED` makes the poller treat this as a failure of the table, rather than of the connection.
             return Err(conflict.code(CHANGED));
         }
 
         // Use the state as it was last written, because the ledger's state also counts events that are not settled yet.
-        // Rows whose status was reset to the configured `unsent` value stay unmarked, so that polling sends them.
+        // `reset_rows_sql` matches rows that once had another status, such as `RETRY`, and now have the configured `unsent` value. They
+        // count as processed but were never sent, so they stay unmarked for polling to find.
         let stored = self.feed.ledger.owner.state();
         let is_processed = format!(
             "{} AND {} AND NOT {}",
@@ -57,6 +58,8 @@ impl Poller {
         let oid = table.oid;
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
         self.feed.ledger.record(move |state| {
+            // Once `mark` names its status column, the table no longer follows the progress that all tables share. Its entry therefore
+            // gets a copy of the progress so far, along with the list of locked rows.
             let progress = state.progress(oid);
             state.edit_entry(oid, |entry| {
                 entry.mark = Some(status_column.clone());
@@ -98,6 +101,7 @@ impl Poller {
         status_column: &StatusColumn,
     ) -> Result<(), Failure> {
         let state = self.feed.ledger.owner.state();
+        // A pin's `selections` are the conditions for the rows to send, which `selected_sql` combines. Without any, no row is excluded.
         if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
             return Ok(());
         }

@@ -1,12 +1,13 @@
 //! Periodically searches for the rows that polling by transaction ID cannot find. This is unrelated to the receipt audit.
 //!
 //! The poller finds new rows by their `xid` column, so it misses a row whose `xid` is NULL or *foreign*: restored from a
-//! server whose transaction IDs were further ahead. Such a row is processed if its `xmin` precedes the table's *progress
-//! horizon*, a transaction ID that only a backfill advances while the relay polls. The search handles both cases:
+//! server whose transaction IDs were further ahead. For such a row, the system column `xmin` decides instead. The row counts as
+//! processed if its `xmin` precedes the table's *progress horizon*, a transaction ID in the stored state. Polling never advances that
+//! horizon, but a backfill does. What the search does with such a row depends on whether it is processed:
 //!
 //! - For an unprocessed row, it schedules a backfill.
-//! - It adds a processed row to the table's *baseline*, a stored bound on the identity values and creation times of such
-//!   rows. That keeps the row processed when an update gives it a new `xmin`.
+//! - A processed row would look new once an update gives it a new `xmin`. The search therefore extends the table's *baseline* to cover
+//!   it. The baseline is a stored bound on identity values and creation times, within which such rows stay processed.
 //!
 //! The poller's `feed` connects it to the relay. The feed's `ledger` holds the relay's state, and stores changes to it.
 
@@ -64,14 +65,16 @@ impl Poller {
             return Ok(());
         }
 
+        // This reads the server's current snapshot. Its `horizon` is the oldest running transaction.
         let current = Progress::now(session).await?;
         let unprocessed_condition = |state: &State, table: &Table| {
-            let (xid, _) = table.xid_and_order_sql()?;
+            let (xid, _order_column) = table.xid_and_order_sql()?;
             if state.pin_of(table.oid).is_some() {
                 return None;
             }
-            // The last term excludes rows whose `xmin` is not older than the oldest running transaction. A backfill could not
-            // record such a row as processed yet, so it would be repeated.
+            // Match the unprocessed rows whose `xid` is NULL or lies in the future. The last term leaves a row to a later search until
+            // its `xmin` precedes the oldest running transaction. A backfill advances the progress horizon only that far, so the row
+            // would stay unprocessed and cause one backfill after another.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
                 current.snapshot.xmax,
@@ -83,9 +86,9 @@ impl Poller {
             self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
         }
 
-        // A baseline may be measured only after the writers that were open when the table's progress horizon was taken have
-        // ended. A backfill waits for them itself. For a progress horizon from an earlier session, wait until the oldest
-        // running transaction (`current.horizon`) is newer than this session's first search.
+        // A baseline may be measured only after all transactions have ended that were open when the progress horizon was set. If a
+        // backfill set the horizon, it has already waited for them. If an earlier session set it, they all began before this session's
+        // first search, so they have ended once the oldest running transaction is newer than that search.
         let first_xmax = *self.audit_schedule.first_xmax.get_or_insert(current.snapshot.xmax);
         if current.horizon >= first_xmax {
             self.update_baselines(session, current.snapshot.xmax).await?;

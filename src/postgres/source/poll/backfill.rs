@@ -66,9 +66,11 @@ impl Backfills {
 impl Poller {
     /// Reads and sends one page of a backfill. Returns `false` if no backfill is ready.
     pub(super) async fn advance_backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
+        // With the other source, `Slot`, a streaming relay has interrupted its stream for this backfill, and runs no rounds.
         let is_polling = self.feed.ledger.state.checkpoint.source == Source::Tables;
         if is_polling {
-            // A table whose backfill ended during a round would wrongly continue from that round's cursor.
+            // Backfills advance only between rounds. If one ended during a round, that round could go on to poll the table from a
+            // cursor that predates the backfill.
             if self.round.is_some() {
                 return Ok(false);
             }
@@ -155,7 +157,8 @@ impl Poller {
     ) -> Result<(), Failure> {
         let oid = table.oid;
         let limits = self.prepare_page(session, table).await?;
-        // Before a table is read again, the parked copies of its events must be removed, which takes a new session.
+        // `prepare_page` sets `must_reopen` if some of the rows to read already have parked events. Those events must be removed
+        // first, which only the start of a new session does.
         if self.must_reopen {
             return Ok(());
         }
@@ -216,11 +219,12 @@ impl Poller {
     ) -> Option<Selection> {
         let pin = self.feed.ledger.state.pin_of(table.oid)?;
         let condition = BackfillPhase::Ordered.rows_sql(table, target);
-        // The last test makes sure that the backfill is restarted only once for this selection.
+        // If the pin already has this selection, the backfill has been restarted before, and must not be restarted again.
         let is_due = target.has_unordered
             && table.order_column.is_some()
             && next?.phase == BackfillPhase::Ordered
             && pin.selections.iter().all(|it| it.condition != condition);
+        // `scope` applies the condition only to the rows within this target, so that it excludes no row that is written later.
         is_due.then(|| Selection { condition, scope: Some(target.progress.clone()) })
     }
 }
@@ -308,7 +312,8 @@ impl Scan<'_> {
             condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end_block},0)'");
         }
 
-        // Along with the page, read the table's size in blocks and a checksum of the file nodes of all its partitions.
+        // Along with the page, read two values that are separated by a space. The first is the table's size in blocks. The second is a
+        // checksum of the file nodes of the table and its partitions (`member_oids`), which changes if one of them is rewritten.
         let extra = format!(
             "concat(({}), ' ', (SELECT sum(pg_relation_filenode(member::oid)::bigint - member) FROM unnest(ARRAY{:?}::bigint[]) AS member))",
             block_count_sql(&self.table.name),
@@ -341,8 +346,9 @@ impl Scan<'_> {
     /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
         let Self { session, server_run, state, table, target, limits } = *self;
-        // The next round reads the rows that were committed after the target's snapshot. `writers_before` is a transaction ID
-        // above all those that can have inserted a row within the target's range.
+        // A polling relay leaves the rows that were committed after the target's snapshot to its next round. A real writer of such a row
+        // has an ID below `writers_before`. A higher `xid`, as in a row restored from another server, is one that the round would not
+        // find, so that row stays in the backfill.
         let is_polling = state.checkpoint.source == Source::Tables;
         let is_left_to_polling = match table.xid_and_order_sql() {
             Some((xid, _)) if is_polling => format!(
@@ -362,7 +368,7 @@ impl Scan<'_> {
                 "{condition} AND {} AND ({is_left_to_polling}) IS NOT TRUE",
                 state.backfill_rows_sql(table, target)
             ),
-            // A row needs its identity only if it must be found again to be marked.
+            // The `identity` is the text by which a row is found again, such as its primary key. It is needed only to mark the row.
             identity: state.polled_status_column(table).map(|_| table.row_identity_sql()),
             // No additional SQL expression is read along with the page.
             extra: "NULL".to_owned(),

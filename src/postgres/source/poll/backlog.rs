@@ -40,7 +40,8 @@ struct BacklogRow {
 /// Counts the backlog, and remembers an empty result so that the caller can skip the next count.
 #[derive(Debug, Default)]
 pub struct BacklogCounter {
-    /// A snapshot in which the backlog was empty, and the relay's fencing epoch then, which changes with every session.
+    /// A snapshot in which the backlog was empty, and the relay's *epoch* at that time. The epoch is a counter in the stored state that
+    /// each new session increments.
     empty_at: Option<(PgSnapshot, i64)>,
     /// Until this time, an empty backlog is assumed to stay empty even if transactions commit.
     cached_until: Option<Instant>,
@@ -98,8 +99,8 @@ impl BacklogCounter {
                     backlog.oldest_seconds =
                         backlog.oldest_seconds.zip(oldest_seconds).map(|(a, b)| a.max(b));
                 }
-                // Skip an unreadable table that is pinned or only matches a configured pattern. Its rows are reported as a gap
-                // instead.
+                // An unreadable table does not fail the whole count if it is pinned, or was found by a pattern instead of being
+                // configured by name. The relay reports such a table separately, as having a gap.
                 Err(failure)
                     if is_table_specific(&failure)
                         && (!table.is_named || state.pin_of(table.oid).is_some()) =>
@@ -130,6 +131,7 @@ async fn count_table(
         table.created_at_sql().unwrap_or("NULL".to_owned()), table.name.sql()
     );
     let error_context = format!("counting new rows of `{}`", table.name);
+    // `LOOKUP` makes the planner prefer an index. The two durations are the statement timeout and the lock timeout.
     let limits =
         Limits::LOOKUP.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
     let found: BacklogRow = session.fetch_one(&error_context, limits, &sql).await?;

@@ -99,7 +99,8 @@ impl Feed {
             return std::future::pending().await;
         };
 
-        // Flush the server's WAL, or else a crash could undo an asynchronous commit after its event was delivered.
+        // With `synchronous_commit = off`, a row is visible before its commit is durable. Flush the server's WAL, so that a crash cannot
+        // undo a row whose event was delivered.
         self.ledger.owner.flush_wal(session).await?;
         let rows_to_mark = self.rows_to_mark(table, &mut rows);
         if let Some(stored_copies) = stored_copies {
@@ -129,10 +130,13 @@ impl Feed {
         }));
     }
 
-    /// Returns the place of the next page's first event. Rows from a table have no commit LSN, so one is made up:
+    /// Returns the place of the next page's first event. A place is a commit LSN and an ordinal within that commit. Rows that are read from
+    /// a table have no commit LSN, so one is made up:
     ///
-    /// - A backfill beside a slot must stay before the slot's next commit, so it keeps its LSN and only counts rows.
-    /// - Polling adds 1 to the LSN for each page. That never overtakes the real WAL, to which each page adds a commit.
+    /// - If the relay has a slot, the backfilled events must sort before the slot's next commit. All pages therefore share one LSN, and
+    ///   only the ordinal grows.
+    /// - Otherwise each page adds 1 to the LSN. This count stays behind the real end of the WAL, because every page also causes a commit,
+    ///   which advances the WAL by more than one byte.
     fn next_place(&self) -> Place {
         match self.ledger.state.checkpoint.source {
             Source::Slot => self.ledger.position.next_row_place(),
@@ -152,7 +156,7 @@ impl Feed {
                 identity: row.identity.take()?,
                 ordering_key: ordering.event_key_hash(&row.event),
                 destination: FixedState::default().hash_one(self.router.destination(&row.event)),
-                // A row is superseded later if a newer row of its key stays unmarked in its place.
+                // Rows of a key are marked in order. The ledger's queue sets this flag later if it exempts the row from that order.
                 is_superseded: false,
             })
         };

@@ -59,6 +59,7 @@ impl<L: Copy> KeyList<L> {
 mod tests {
     use super::*;
 
+    /// Returns a list of four rows, as if its query had asked for up to `limit` rows. The list is complete if `limit` exceeds four.
     fn four_rows(limit: usize) -> KeyList<char> {
         KeyList::new(VecDeque::from([(1, 'a'), (2, 'b'), (2, 'c'), (5, 'd')]), limit)
     }

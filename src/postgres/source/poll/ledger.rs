@@ -31,7 +31,8 @@ type Change = Box<dyn Fn(&mut State) + Send + Sync>;
 /// An entry in the ledger's queue.
 enum Step {
     Change(Change),
-    /// A change that can wait for the next lease renewal, and that is replaced if another such change directly follows it.
+    /// The progress of a poll that found no rows. It causes no write of its own, and is stored with the next one, such as a lease
+    /// renewal. Of several consecutive `Idle` steps, only the latest is kept.
     Idle(Change),
     /// A page that was sent to the relay.
     Page {
@@ -116,7 +117,8 @@ impl Ledger {
         });
     }
 
-    /// Returns the identifying texts of the table's rows that were read but are not marked yet. The next read omits them.
+    /// Lists the rows of the table `oid` that were read but are not marked yet, so that the next read can omit them. Each row is given by
+    /// its *identity*, such as its primary key as text.
     pub(super) fn in_flight(&self, oid: u32) -> Vec<&str> {
         let unsettled = self.steps.iter().filter_map(|(_, step)| match step {
             Step::Page { rows_to_mark, .. } => rows_to_mark.as_ref(),
@@ -158,7 +160,8 @@ impl Ledger {
 
     /// Writes everything that is settled. Safe to cancel.
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        self.release_repeated_keys();
+        // An earlier write may have been canceled before it got to this call.
+        self.leave_repeated_keys_unmarked();
         let now = Instant::now();
         let settled_count = self.settled_steps().count();
 
@@ -190,15 +193,18 @@ impl Ledger {
 
     async fn write_marks(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let written = self.mark_queue.write(session, &self.owner.holder).await;
-        self.release_repeated_keys();
+        self.leave_repeated_keys_unmarked();
         written
     }
 
-    /// If [`MarkQueue`] has left a row unmarked to be read again, the later rows of its key must be read again too, to keep
-    /// their order. This removes those rows from the queued pages, so that they are never marked.
+    /// Keeps the order of a key whose row is read a second time.
     ///
-    /// It must run before more rows are added to `mark_queue`, even after a canceled write.
-    fn release_repeated_keys(&mut self) {
+    /// If another client updates a row before it is marked, [`MarkQueue`] may have to leave it unmarked, so that the poller reads it
+    /// again. The row's key is then *repeated*: its later rows must be read again too. This removes those rows from the queued pages,
+    /// so that they stay unmarked.
+    ///
+    /// It must run before more rows are added to `mark_queue`, which would mark them.
+    fn leave_repeated_keys_unmarked(&mut self) {
         let keys = self.mark_queue.take_repeated_keys();
         if keys.is_empty() {
             return;

@@ -91,6 +91,7 @@ impl SortedRows<'_> {
         let is_list_cached = locations.advance_past(self, after);
         let (page, continue_after) = self.page_by_location(after, locations).await?;
         if is_list_cached && continue_after.is_none() {
+            // Report that more rows may follow, so that the next call builds a fresh list.
             let last_key = page.rows.last().map(|row| row.place);
             return Ok((page, last_key));
         }
@@ -141,8 +142,8 @@ impl SortedRows<'_> {
         if !has_keys(&page, &listed.keys) {
             let have_most_moved = page.selected_count <= tids.len() / 2;
             let (scanned, continue_after) = self.page_by_scan(after).await?;
-            // If the scan misses a listed row too, an update may have given it a later key. The list lacks that key, and would
-            // skip the row.
+            // Discard the list if most of its locations are outdated. Also discard it if the scan misses a listed row too: an update may
+            // have given that row a later key, which the list lacks, so reading by the list would skip the row.
             if have_most_moved || !has_keys(&scanned, &listed.keys) {
                 *locations = RowLocations::default();
             }
@@ -158,7 +159,7 @@ impl SortedRows<'_> {
     /// Scans the table for the keys and locations of the next rows.
     async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
         let Self { session, server_run, table, key, .. } = self;
-        // The second statement returns one row, which says whether the server run and the table are still the same.
+        // The second statement returns two booleans: the server has not restarted, and the table's name still refers to the same table.
         let sql = format!(
             "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES;
              SELECT {}, {}",
@@ -169,6 +170,7 @@ impl SortedRows<'_> {
         );
 
         let mut rows = VecDeque::new();
+        // The rows of both statements arrive in one callback. A row that is not a key and a `ctid` is taken for the second one's result.
         let mut checks = Vec::new();
         let error_context = format!("finding the rows to backfill in `{}`", table.name);
         session
@@ -186,7 +188,7 @@ impl SortedRows<'_> {
             .await?;
 
         ServerRun::require_same(checks.last().is_some_and(|[is_same_server, _]| *is_same_server))?;
-        // A listed row that could not be parsed also ends up in `checks`, and fails this test.
+        // There must be exactly one result, with both booleans true. A further entry would be a listed row that could not be parsed.
         if checks != [[true, true]] {
             return Err(
                 Failure::transient(format!("{error_context}: the table has changed")).code(CHANGED)
