@@ -37,7 +37,7 @@ const MAX_REFERENCES: usize = 100;
 /// The maximum total size of a schema and its references.
 const MAX_SCHEMA_BYTES: usize = 1 << 20;
 
-/// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of being a violation,
+/// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of making the payload invalid,
 /// if the schema has no field that can hold it.
 #[derive(Clone, Copy, Debug, Default)]
 #[cfg_attr(not(feature = "schemas"), expect(dead_code, reason = "only the encoder reads them"))]
@@ -60,6 +60,7 @@ impl SchemaTexts {
     /// references. Fails if there are too many documents, or if they are too large.
     pub fn add(&mut self, name: &str, text: &str) -> Result<(), String> {
         self.documents.push((name.to_owned(), text.trim_start_matches('\u{feff}').to_owned()));
+        // The root schema does not count as a reference.
         if self.documents.len() > MAX_REFERENCES + 1 {
             return Err(format!("it has more than {MAX_REFERENCES} references"));
         }

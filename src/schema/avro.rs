@@ -2,6 +2,9 @@
 //!
 //! The crate `apache-avro` serves only as the reference in tests. Its parser rejects schemas that registries accept,
 //! and its JSON conversion drops unknown members, takes a decimal string for raw bytes and writes maps in hash order.
+//!
+//! The encoding methods take a `prefix`, the bytes that carry the schema's ID in a Kafka record. They fail with a
+//! [`Violation`], which says where and why the input does not fit the schema.
 
 mod binary;
 mod decimal;
@@ -98,6 +101,7 @@ impl AvroSchema {
     /// Returns `prefix` followed by the Avro encoding of a column's text. If the schema is one scalar type, which may
     /// be nullable, the text is the value itself. Otherwise it is read as JSON.
     pub fn encode_text(&self, prefix: &[u8], text: &[u8]) -> Result<Vec<u8>, Violation> {
+        // A nullable type is a union of `null` and one other branch. Avro writes the position of that branch before the value.
         let branch = match &self[self.root] {
             AvroType::Union(branches) => self.sole_non_null_branch(branches),
             _ => None,

@@ -46,6 +46,7 @@ impl Framing {
     }
 
     /// Returns the values of the ID header and the encoding header, or `None` if this framing uses no headers.
+    /// The encoding header tells consumers that the data is in Avro's binary encoding, and not its JSON encoding.
     pub fn header_values(self, id: u32) -> Option<[Bytes; 2]> {
         let id = Bytes::copy_from_slice(&u64::from(id).to_be_bytes());
         (self == Self::ApicurioHeaders).then_some([id, Bytes::from_static(b"BINARY")])
@@ -61,7 +62,11 @@ impl Framing {
         let (id, data) = match self {
             Self::Confluent => bytes.strip_prefix(&[0])?.split_first_chunk()?,
             Self::Apicurio => bytes.strip_prefix(&APICURIO_LEADING_ZEROS)?.split_first_chunk()?,
-            Self::ApicurioHeaders => (id_header?.strip_prefix(&[0; 4])?.first_chunk()?, bytes),
+            Self::ApicurioHeaders => {
+                // The header holds the eight-byte ID, whose four high bytes must be zero.
+                let low_id_bytes = id_header?.strip_prefix(&[0; 4])?;
+                (low_id_bytes.first_chunk()?, bytes)
+            }
             Self::None => return Some((None, bytes)),
         };
         Some((Some(u32::from_be_bytes(*id)), data))

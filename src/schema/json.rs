@@ -30,8 +30,8 @@ struct StepLimit {
 
 /// The budget for deciding whether a payload is valid.
 const VERDICT_STEPS: StepLimit = StepLimit { base: 5_000_000, per_payload_byte: 64 };
-/// The budget for finding a violation's path. It is small because that pass keeps the errors of every branch, whose
-/// number can be exponential in the depth.
+/// The budget for finding a violation's path. It is small because that pass keeps the errors of every branch of an `anyOf` or
+/// `oneOf` in memory, and their number can be exponential in the payload's depth.
 const PATH_STEPS: StepLimit = StepLimit { base: 20_000, per_payload_byte: 1 };
 
 pub struct JsonSchema {
@@ -56,7 +56,9 @@ impl JsonSchema {
         }
 
         let steps = |limit: StepLimit| limit.base + limit.per_payload_byte * json.len();
-        // The backtracking for a member's name cannot be measured, so each name is charged for the worst case.
+        // The crate matches member names against `patternProperties` itself, so that backtracking cannot be measured. Each name is
+        // charged for the worst case: the maximum number of backtracks, each of which scans the whole name, at one step per
+        // `BYTES_PER_STEP` bytes.
         let steps_per_name_byte = if self.backtracks_in_names {
             compile::MAX_BACKTRACKS_PER_NAME / pattern::BYTES_PER_STEP
         } else {
@@ -76,8 +78,8 @@ impl JsonSchema {
             Err(error) if !budget.is_exceeded() && !pattern::is_backtrack_limit(&error) => {
                 to_violation(&error)
             }
-            // The first pass also fails if matching a name reaches the backtrack limit. Without an error that shows a
-            // real mismatch, the payload may therefore be valid.
+            // The second pass ran into a limit before it found a real mismatch. If names can backtrack, the first pass may have
+            // failed only because a name reached the backtrack limit, so the payload may be valid after all.
             _ if self.backtracks_in_names => Violation::inconclusive(steps(PATH_STEPS)),
             _ => Violation::new("is invalid, in a place that takes too many steps to find"),
         })
@@ -124,7 +126,7 @@ fn to_violation(error: &ValidationError<'_>) -> Violation {
             .in_member(unexpected.first().map_or("", |it| it)),
         _ => failed_rule(error),
     };
-    // Each call prepends one segment to the violation's path, so the innermost segment comes first.
+    // `in_member` and `in_item` prepend a segment to the violation's path, so the segments are added from the innermost outwards.
     error.instance_path().iter().rev().fold(found, |found, segment| match segment {
         LocationSegment::Property(name) => found.in_member(&name),
         LocationSegment::Index(index) => found.in_item(index),
@@ -153,6 +155,8 @@ fn error_of_sole_matching_branch<'e>(
 fn failed_rule(error: &ValidationError<'_>) -> Violation {
     let location = error.absolute_keyword_location().map(|it| it.as_str().to_owned());
     let location = location.unwrap_or_else(|| format!("#{}", error.schema_path()));
+    // The location is the subschema's URL followed by `/keyword`. The exception is the schema `false`, which rejects every value
+    // without any keyword, and which the crate reports as `falseSchema`.
     let (rule, subschema) = match error.kind().keyword() {
         "falseSchema" => ("false", &*location),
         rule => (rule, location.strip_suffix(&format!("/{rule}")).unwrap_or(&location)),

@@ -5,7 +5,8 @@
 //! foreign `xid`, and an update or a table rewrite moves `xmin` past the horizon, so such a row would be sent again.
 //!
 //! `init` and the poller therefore record a *baseline*: the highest value of the order column (the identity or serial
-//! column) and the latest creation time among these rows. Neither is proof alone, because a sequence can restart.
+//! column) and the latest creation time among these rows. A row must be within both bounds to count as processed. The order
+//! value alone is no proof, because a restarted sequence gives low values to new rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +55,9 @@ struct BaselineColumns {
 }
 
 impl Baseline {
-    /// Returns an SQL condition for the processed rows that need a baseline, but are outside that of `progress`.
+    /// Returns an SQL condition for the processed rows that have a NULL or foreign `xid`, but lie outside the baseline that is
+    /// stored in `progress`. If there are such rows, the baseline must be measured again.
+    ///
     /// `xmax` is the server's next transaction ID. Returns `None` if the table lacks an `xid` or order column.
     pub fn missing_rows_sql(table: &Table, progress: &Progress, xmax: u64) -> Option<String> {
         let current_bounds = progress.baseline.as_ref().and_then(|it| it.bounds_sql(table));
@@ -82,7 +85,9 @@ impl Baseline {
         };
 
         let BaselineColumns { xid, order, created_at } = &columns;
-        // The subquery classifies each row as processed (`is_published`) or not. `OFFSET 0` keeps it from being inlined.
+        // For each row with a NULL or foreign `xid`, the subquery returns its order value (`place`), its creation time, its `xid`
+        // (`writer`) and whether it is processed (`is_published`). `OFFSET 0` keeps the planner from inlining the subquery.
+        // The outer query aggregates these rows into the fields of `BaselineRow`.
         let sql = format!(
             "SELECT {} AS is_same, max(place) FILTER (WHERE is_published) AS last,
                     min(place) FILTER (WHERE NOT is_published) AS first_unpublished,
@@ -122,9 +127,12 @@ impl Baseline {
         let was_rewritten =
             precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
         let xid = BaselineColumns::of(table)?.xid;
-        // A new row can be within the bounds too, because this server will eventually reach the foreign IDs. But the
-        // `xid` of a new row never exceeds its `xmin`. Without a creation time, an updated row cannot be distinguished
-        // from a new one, so only the rows that a table rewrite has copied count as old.
+        // A new row can be within the bounds too, because this server will eventually assign the foreign IDs to its own
+        // transactions. A row therefore also needs a sign that it is old.
+        //
+        // With a bound on the creation time, one of three signs is enough: its `xid` is NULL, a rewrite has copied it, or its `xid`
+        // exceeds its `xmin`. The last cannot hold for a row that was inserted here, whose `xid` names its first writer.
+        // Without that bound, an updated old row cannot be distinguished from a new one, so only a rewrite counts.
         let is_old = match self.created_at {
             Some(_) => {
                 format!(
@@ -189,5 +197,6 @@ impl BaselineColumns {
 /// Returns an SQL expression for a row's `xmin` as a 64-bit ID. After a wraparound it can be too high, but never too low.
 fn full_xmin() -> String {
     let next_xid = "(SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint)";
+    // The masked difference is the row's age in transactions, modulo 2^32. It is subtracted from the 64-bit next ID.
     format!("({next_xid} - (({next_xid} - xmin::text::bigint) & {}))", u32::MAX)
 }

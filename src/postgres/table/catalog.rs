@@ -1,7 +1,7 @@
 //! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, in one statement.
 //!
-//! Sources, jobs and commands get every [`Table`] from here. One that keeps a [`Catalog`] detects DDL through the
-//! *signature*, a hash of the `xmin` values of the relevant catalog rows, which is much cheaper to read.
+//! Sources, jobs and commands get every [`Table`] from here. A caller that keeps a [`Catalog`] detects DDL through the
+//! *signature*, a hash of the `xmin` values of the relevant catalog rows, which is much cheaper to read than the descriptions.
 //!
 //! A *known* table is one that the caller requests by OID, usually because the stored state has an entry for it.
 
@@ -23,7 +23,9 @@ use crate::primitives::failure::Failure;
 
 /// Describes the operation in error messages.
 const ERROR_CONTEXT: &str = "reading the catalog";
+/// The query that returns one [`TableDescription`] per table. [`describe_sql`] fills its placeholders.
 const DESCRIBE: &str = include_str!("describe.sql");
+/// The query for the signature. Its placeholder `$patterns$` takes the conditions that match table names against patterns.
 const SIGNATURE: &str = include_str!("signature.sql");
 
 /// The age at which a catalog is stale even if its signature is unchanged. The signature misses changes to role
@@ -78,7 +80,8 @@ impl Catalog {
         // The signature is read first, so that a concurrent change makes the result stale.
         let signature = read_signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
-        let limits = Limits::INHERITED.with_lock(Duration::from_secs(1));
+        let lock_timeout = Duration::from_secs(1);
+        let limits = Limits::INHERITED.with_lock(lock_timeout);
         for row in
             session.query_text_rows(ERROR_CONTEXT, limits, &describe_sql(source, &known)).await?
         {
@@ -238,10 +241,10 @@ impl TableDescription {
             ..
         } = self;
 
-        // The fingerprint identifies the catalog rows by which the publication covers the table, and is `None` if it does not.
-        // `covered_by` lists the transactions that wrote such rows.
+        // The fingerprint summarizes the catalog rows that put the table in the publication. It is `None` if the publication does
+        // not cover the table. `coverage_xids` lists the transactions that wrote those catalog rows.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
-        let covered_by = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
+        let coverage_xids = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);
 
         let config = source.table(&name.schema, &name.table).unwrap_or_default();
@@ -250,7 +253,9 @@ impl TableDescription {
             |column: &TableColumn| unordered_sequences.iter().find(|it| it.column == column.number);
         // The order column is the first identity or serial column, preferring one whose sequence follows the inserts.
         let sequence_columns = columns.iter().filter(|column| column.is_sequence());
+        // `false` sorts first, so a column with an unordered sequence is chosen only if there is no other.
         let order = sequence_columns.min_by_key(|column| unordered_sequence_of(column).is_some());
+        // `resolve_lenient` accepts a table that lacks a required column. `Table::check_shape` reports that later.
         let shape = Arc::new(Shape {
             declarations: columns.iter().map(TableColumn::declaration).collect(),
             ..Shape::resolve_lenient(&config, columns.iter().map(column).collect())
@@ -261,6 +266,7 @@ impl TableDescription {
             .has_multiple_shards()
             .then(|| ShardKey::of(sharding, &config, &shape, &columns));
         if let Some(key) = &shard_key {
+            // The key is an error if the table has no usable shard column. The table then has no predicate, and is not covered.
             let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own_shard));
             // A shard's publication covers the table only if its row filter is the shard's predicate.
             let filters_agree = match (&filter, &predicate) {
@@ -301,7 +307,7 @@ impl TableDescription {
             has_row_security: hides_rows,
             filter,
             fingerprint,
-            coverage_xids: covered_by,
+            coverage_xids,
         }
     }
 }
@@ -313,7 +319,8 @@ async fn read_signature(
 ) -> Result<String, Failure> {
     let names: Vec<&str> = source.tables.iter().map(|table| &*table.table).collect();
     let known: Vec<i64> = known.iter().copied().map(i64::from).collect();
-    // The planner uses the index on `relname` only for a constant expression.
+    // The patterns are written into the SQL instead of being bound as parameters, because the planner uses the index on `relname`
+    // only for a constant regular expression.
     let patterns = source.patterns.iter().map(|pattern| {
         let (_, table_regex) = pattern.expressions();
         format!(" OR relname ~ {}", literal(table_regex))
@@ -337,6 +344,7 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         text_array(source.patterns.iter().map(|it| it.expressions().1)),
         format!("ARRAY{known:?}"),
         literal(&source.publication),
+        // These two subqueries compute the fields `members` and `family` of `TableDescription`.
         publication::TREE_SQL.to_owned(),
         publication::family_sql(),
     ];
@@ -344,7 +352,7 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         let number: usize = part.parse().ok()?;
         values.get(number.checked_sub(1)?)
     };
-    // All placeholders are replaced in a single pass, so that no inserted name is taken for one.
+    // All placeholders are replaced in a single pass, so that a table name that contains `@1@` is not taken for a placeholder.
     let query: String = DESCRIBE
         .split('@')
         .map(|part| placeholder_value(part).map_or(part, String::as_str))

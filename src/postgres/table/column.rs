@@ -1,6 +1,7 @@
 //! Describes one column of an outbox table, as PostgreSQL's catalog has it.
 //!
-//! The other modules of `table` use this to find the special columns, and to limit the size of a page of rows.
+//! The other modules of `table` use this to recognize identity, transaction ID and status columns, and to measure a column's
+//! values when they limit the size of a page of rows.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
@@ -80,8 +81,8 @@ impl TableColumn {
         self.type_oid == XID8 && self.default.as_deref() == Some("pg_current_xact_id()")
     }
 
-    /// Fails unless this column can be a status column without configured values. It must accept `now()`, and start as
-    /// NULL, because every row would otherwise look delivered.
+    /// Checks a status column for which no `unsent` and `sent` values are configured. The relay then sends the rows in which the
+    /// column is NULL, and sets it to `now()`. So it must accept a timestamp, and be NULL in a new row, which would otherwise look delivered.
     pub(super) fn check_null_means_unprocessed(&self, table: &TableName) -> Result<(), Failure> {
         let problem = match self {
             Self { is_nullable: false, .. } => "is NOT NULL",
@@ -95,6 +96,7 @@ impl TableColumn {
         };
 
         let column = escape_identifier(&self.name);
+        // A JSON string is also valid YAML, so this quotes the name for the suggested setting.
         let yaml_name = serde_json::Value::from(&*self.name);
         let configure_values = |values: &str| {
             format!(
@@ -114,6 +116,7 @@ impl TableColumn {
         )).fix(fix))
     }
 
+    /// Returns the method by which a query measures this column's values.
     pub(super) fn length(&self) -> ValueLength {
         match self.type_oid {
             _ if self.is_short => ValueLength::Short,

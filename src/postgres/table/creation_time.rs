@@ -40,8 +40,11 @@ impl Table {
 
     /// Returns the signature of both columns, which changes whenever a row may no longer match its receipt.
     ///
-    /// Returns `None` if rows cannot be compared with receipts. Either there is no creation time to distinguish an updated
-    /// old row from a new one, or the ID column is missing or is a timestamp, which `pgoutbox.parked` formats differently.
+    /// Returns `None` if rows cannot be compared with receipts, for one of these reasons:
+    ///
+    /// - The table has no creation time, so an old row that was updated cannot be distinguished from a new row.
+    /// - The table has no ID column.
+    /// - The ID is a timestamp. `pgoutbox.parked` formats it differently, so a parked event's ID would not match its row.
     pub fn receipt_signature(&self) -> Option<String> {
         let id_column = self.column(&self.id_column)?;
         if TIMESTAMP_TYPES.contains(&id_column.type_oid) {
@@ -57,7 +60,8 @@ impl Table {
 
     /// Returns the signature of the ID column, which changes whenever the text of a row's ID may have changed.
     pub fn id_signature(&self) -> String {
-        // Widening the type keeps the text, so it must keep the signature. A missing column has the type OID 0.
+        // A migration to a wider type, such as from `integer` to `bigint`, does not change the text of any ID. The signature names
+        // the widest type, so that such a migration does not change it either. A missing column has the type OID 0.
         let widest_type = match self.column(&self.id_column).map_or(0, |it| it.type_oid) {
             types::INT2 | types::INT4 => types::INT8,
             types::VARCHAR => types::TEXT,
@@ -66,8 +70,8 @@ impl Table {
         format!("{}:{widest_type}", self.id_column)
     }
 
-    /// Returns the SQL type to which an ID that a user typed, such as an uppercase UUID, is cast to get the spelling in
-    /// its receipt. Returns `None` if the ID is compared as it is.
+    /// Returns the SQL type that normalizes an event ID from the user. For example, a cast to `uuid` turns an uppercase UUID
+    /// into the lowercase text from which its receipt was made. Returns `None` if the ID needs no cast.
     pub fn id_cast_type(&self) -> Option<&'static str> {
         match self.column(&self.id_column)?.type_oid {
             types::UUID => Some("uuid"),

@@ -61,8 +61,10 @@ pub fn digest_columns(shape: &Shape) -> impl Iterator<Item = usize> {
     shape.roles.iter().filter_map(column).chain(shape.created_at)
 }
 
-/// Computes the digest of `event`. Only the length of a large value is hashed, because an event over `max_event_size`
-/// keeps nothing else of such a value.
+/// Computes the digest of `event`.
+///
+/// In an event over `max_event_size`, each value above `MAX_KEPT_VALUE_BYTES` is replaced with `Value::Omitted`, which holds
+/// only its length. A value of that size is always hashed by its length, so that omitting it does not change the digest.
 pub fn digest(event: &OutboxEvent) -> u64 {
     let mut hasher = DefaultHasher::new();
     (&event.shape.schema, &event.shape.table).hash(&mut hasher);

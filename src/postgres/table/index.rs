@@ -6,8 +6,10 @@ use super::{StatusColumn, Table};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Finds whether table `$1` has a valid partial index with column `$2` in its predicate, or a full one that starts with it.
-/// It searches the predicate's parse tree for the column number, because deparsing would wait for a lock on the table.
+/// Finds whether table `$1` has a valid partial index with column `$2` in its predicate, or a full index that starts with `$2`.
+///
+/// Deparsing the predicate would wait for a lock on the table. So the query searches its parse tree, `indpred`, in which
+/// `:varattno N` refers to column N. A full index has a NULL `indpred`, so `coalesce` tests its first column, `indkey[0]`.
 const IS_INDEXED: &str = "\
 SELECT EXISTS (
            SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
@@ -35,7 +37,7 @@ impl Table {
     }
 
     /// Returns the index that finds new rows by `status_column`, or else by their transaction ID and identity columns.
-    /// Returns `None` if the table lacks those two.
+    /// Returns `None` if no status column is given and the table lacks either of these columns.
     pub fn polling_index(&self, status_column: Option<&StatusColumn>) -> Option<Index> {
         let Some(status_column) = status_column else {
             let (xid, order) = self.xid_and_order_sql()?;
@@ -45,7 +47,8 @@ impl Table {
             });
         };
 
-        // All shards use one index, so it must not include the row filter of one of them.
+        // The index needs only the rows that pass the publication's row filter. If the table is sharded, however, that filter
+        // selects a single shard, so it is left out of the index, which all shards share.
         let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
         // The index is partial: it has only the rows that the relay has not marked yet.

@@ -31,7 +31,8 @@ pub struct Leftovers {
     rows: LeftoverRows,
     /// The status column when the record was made, for relays that are configured without it.
     mark: StatusColumn,
-    /// A transaction ID. An `unsent` row with an earlier `xmin` was sent or skipped, and any other counts as reset.
+    /// The oldest transaction that was running when the record was made. A leftover that is `unsent` counts as reset if its `xmin`
+    /// is at or after this ID. With an earlier `xmin`, the row was already `unsent` at that time, and so was sent or skipped.
     horizon: u64,
 }
 
@@ -50,13 +51,15 @@ enum LeftoverRows {
 impl Leftovers {
     /// Scans the table for its leftovers. Returns `None` unless its status column has configured values.
     ///
-    /// The result replaces the records in `earlier` whose bounding column was dropped. Their rows may have been reset, so
-    /// the result then includes every `unsent` row, and keeps their oldest `horizon`.
+    /// `earlier` holds the table's stored records. A record that identifies its rows by the upper bound of a column is obsolete
+    /// once that column is dropped, and the result must replace it. Any `unsent` row could be a leftover of that record that has
+    /// been reset, so the result then includes all `unsent` rows, and takes the oldest `horizon` of the obsolete records.
     pub async fn read(
         session: &SqlSession,
         table: &Table,
         earlier: &[Self],
     ) -> Result<Option<Self>, Failure> {
+        // `OtherStatus` selects the rows whose status is currently neither `unsent` nor `sent`.
         let Some((other_status, status_column)) =
             OtherStatus::of(table).zip(StatusColumn::of(table)?)
         else {
@@ -102,6 +105,7 @@ impl Leftovers {
         other_status: &OtherStatus,
     ) -> String {
         let rows = format!("FROM {} WHERE {}", table.name.sql(), other_status.condition());
+        // Each possible bound is the JSON name of its `LeftoverRows` variant, its column, and the number of IDs from which it is used.
         let order_bound =
             table.order_sql().map(|order| ("max_order", order, ID_LIMIT_WITH_ORDER_COLUMN));
         let time_bound = table
@@ -119,7 +123,8 @@ impl Leftovers {
 
         // The query lists the IDs, or computes the bound if the list reaches its limit. `WHEN false` keeps the `CASE`
         // valid if `when_too_many` is empty.
-        // `horizon` is the oldest running transaction of this database, or else the snapshot's `xmax`.
+        // `Progress::CURRENT_SQL` yields a JSON object whose `horizon` is the oldest running transaction of this database, or else
+        // the snapshot's `xmax`. `concat` converts an ID of any type to text.
         format!(
             "(SELECT json_build_object(
                   'horizon', {} -> 'horizon', 'mark', {}::json,
@@ -161,6 +166,7 @@ impl Leftovers {
 
     /// Returns an SQL condition for the `unsent` rows that were written at or after `horizon`.
     fn is_reset_sql(&self, status_column: &StatusColumn) -> String {
+        // The `Progress` serves only to build the comparison of a row's `xmin` with `horizon`.
         let is_updated =
             Progress { horizon: self.horizon, ..Progress::default() }.past_horizon_sql();
         format!("{} AND {is_updated}", status_column.is_unmarked_sql())
@@ -194,7 +200,8 @@ impl Leftovers {
         }
     }
 
-    /// Adapts the record to a logical copy of the database. Transaction IDs differ there, so any `unsent` leftover counts as reset.
+    /// Adapts the record to a logical copy of the database, such as a restored dump. Transaction IDs differ there, so the horizon
+    /// becomes 0, with which every `unsent` leftover counts as reset.
     pub fn for_logical_copy(&self) -> Self {
         Self { horizon: 0, ..self.clone() }
     }

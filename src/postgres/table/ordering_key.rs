@@ -23,14 +23,15 @@ impl Table {
         };
         let key_hash = format!("hashtextextended(ROW({})::text, 0)", list(&key.parts));
         let id_hash = format!("hashtextextended({}, 1)", self.id_text_sql());
-        // A row has no ordering key if all the parts in this list are NULL. Without a list, every row has one.
+        // A row has an ordering key if any of the `sufficient_parts` is not NULL, so with an empty list no row has a key.
+        // `None` means that every row has a key.
         match key.sufficient_parts.as_deref() {
             None => key_hash,
             Some([]) => id_hash,
-            Some(needed) => {
+            Some(sufficient_parts) => {
                 format!(
                     "CASE num_nonnulls({}) WHEN 0 THEN {id_hash} ELSE {key_hash} END",
-                    list(needed)
+                    list(sufficient_parts)
                 )
             }
         }
@@ -51,7 +52,8 @@ impl Table {
     pub fn id_text_sql(&self) -> String {
         match self.shape.role(Role::Id) {
             &RoleSource::Column(column) => {
-                output_text(&key_part_sql(&self.shape, &KeyPart { column, path: Vec::new() }))
+                let whole_column = KeyPart { column, path: Vec::new() };
+                output_text(&key_part_sql(&self.shape, &whole_column))
             }
             RoleSource::Literal(value) => literal(&String::from_utf8_lossy(value)),
             RoleSource::Null | RoleSource::Missing => "NULL::text".to_owned(),
@@ -74,5 +76,6 @@ pub fn key_part_sql(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String
 /// Returns an SQL expression for a column's value as pgoutput sends it, or NULL. `concat` calls the type's output
 /// function, whose result can differ from that of a cast to `text`.
 pub fn output_text(column: &str) -> String {
+    // `concat` turns NULL into an empty string, so it is applied only to other values.
     format!("CASE num_nulls({column}) WHEN 0 THEN concat({column}) END")
 }

@@ -23,7 +23,9 @@ use crate::primitives::unit::counted;
 struct StatusValue {
     /// The value as an SQL literal, shortened to 40 characters.
     quoted: String,
+    /// The number of selected rows, whatever their value.
     total_rows: u64,
+    /// Whether there are more than [`MAX_LISTED_VALUES`] distinct values.
     has_more_values: bool,
 }
 
@@ -37,8 +39,8 @@ pub struct OtherStatus {
     column: String,
     unsent: String,
     sent: String,
-    /// SQL conditions for further rows to include. These had an other status, and were reset to `unsent` while the relay
-    /// was not polling by the status column, so the reset did not send them.
+    /// SQL conditions that select the *reset rows* as well. Such a row had an other status, and was then updated to `unsent`.
+    /// Only a relay that polls by the status column sends an updated row, so with any other relay it may still be undelivered.
     reset_conditions: Vec<String>,
 }
 
@@ -114,6 +116,7 @@ impl OtherStatus {
     pub fn fix(&self, mode: SourceMode) -> String {
         let accept = self.set_status_sql(&self.sent);
         match mode {
+            // The relay polls the table, and sends every row that is `unsent`.
             SourceMode::Table => {
                 format!(
                     "to send them: `{}`; to treat them as sent: `{accept}`",

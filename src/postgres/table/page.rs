@@ -37,7 +37,12 @@ const CHECK_ROW_COLUMNS: usize = 3;
 /// The index of the table's first column in a result row. It follows the place and the transaction ID.
 const FIRST_VALUE_INDEX: usize = 2;
 
-// Three more columns follow those of the table. Their indexes are these offsets plus the table's number of columns.
+// A result row of `page_sql` has this layout, where n is the table's number of columns:
+//
+//   0      1               2 to n + 1   n + 2           n + 3            n + 4
+//   place  transaction ID  the values   their lengths   selected count   identity
+//
+// These are the offsets from n of the last three columns.
 const VALUE_LENGTHS_OFFSET: usize = 2;
 const SELECTED_COUNT_OFFSET: usize = 3;
 const IDENTITY_OFFSET: usize = 4;
@@ -117,7 +122,8 @@ impl PageQuery {
             .iter()
             .map(|column| format!("{}:{}", column.number, column.own_type))
             .collect();
-        // The second statement returns the check row. It compares the column numbers and types with the expected ones.
+        // The first statement returns the page, and the second the check row. Its three columns are whether the server run is the
+        // same, whether the table still has the expected OID, column numbers and types, and the value of `extra`.
         let sql = format!(
             "{};
              SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
@@ -213,6 +219,7 @@ fn parse_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
 /// Wraps `rows_query` in the statement that applies the size limits.
 fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
     let PageLimits { bytes: max_page_bytes, max_event_bytes, .. } = limits;
+    // This builds one expression per column, from the column's index and the way in which its length is measured.
     let select_list = |expression_for: &dyn Fn(usize, ValueLength) -> String| {
         let columns = table.columns.iter().map(TableColumn::length).enumerate();
         columns.map(|(n, length)| expression_for(n, length)).collect::<Vec<_>>().join(", ")
@@ -225,7 +232,8 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         format!("0{}", sizes.collect::<String>())
     };
 
-    // Strings (`Stored`) can be measured as they are. The other long types (`Printed`) are converted to text first.
+    // Strings (`Stored`) can be measured as they are. The other long types (`Printed`) are converted to text first, by `concat`,
+    // which calls the type's output function. The `CASE` preserves NULL, which `concat` would turn into an empty string.
     let texts = select_list(&|n, length| match length {
         ValueLength::Printed => {
             format!("CASE num_nulls(c{n}) WHEN 0 THEN concat(c{n}) END AS c{n}")
@@ -246,7 +254,12 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         ValueLength::Stored | ValueLength::Printed => format!("octet_length(c{n})"),
     });
 
-    // `stored` and `texts` cut the page by the running total of the stored sizes, and the rest by that of the text sizes.
+    // The statement has these stages:
+    // - `found` is the caller's query, in which `writer` is the ID of the writing transaction.
+    // - `stored` adds the running total of the rows' stored sizes.
+    // - `texts` cuts the page by that total, and converts the remaining values to text.
+    // - `sized` and `summed` add each row's size as text and its running total, by which the final `SELECT` cuts the page again.
+    //
     // `OFFSET 0` makes the server convert each value only once, and keeps the order known, which avoids a second sort.
     format!(
         "WITH found AS MATERIALIZED ({rows_query}

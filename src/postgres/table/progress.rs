@@ -21,10 +21,12 @@ use crate::primitives::sabotage::{self, Fault};
 pub struct Progress {
     /// Covers the rows whose `xid` column is visible in it.
     pub snapshot: PgSnapshot,
-    /// The progress horizon, a transaction ID. It covers the row versions of all earlier transactions, whatever their `xid`
-    /// column says. Polling never advances it, because it finds rows by that column alone. A horizon of 0 covers nothing.
+    /// The progress horizon, a transaction ID. It covers every row with an earlier `xmin`, whatever the row's `xid` column says.
+    /// A horizon of 0 covers nothing. Polling never advances the horizon: a poll finds rows only by their `xid` column, and so
+    /// misses rows that the horizon would cover, such as those where the column is NULL.
     pub horizon: u64,
-    /// Keeps the rows that only the horizon covered processed after their `xmin` changes. It is valid for one table only.
+    /// The bounds of the old rows that the horizon covers but the snapshot does not. Without them, such a row would become
+    /// unprocessed when an update or a table rewrite gives it a new `xmin`. A baseline is valid for one table only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Box<Baseline>>,
 }
@@ -33,7 +35,7 @@ impl Progress {
     /// An SQL expression for the progress of the statement's own snapshot, as JSON.
     ///
     /// The horizon is the oldest running transaction, or else the snapshot's `xmax`. Transactions of other databases cannot
-    /// write to an outbox table, so they do not hold it back.
+    /// write to an outbox table, so the query finds them with `pg_stat_get_activity` and ignores them.
     pub const CURRENT_SQL: &str = "\
 (SELECT json_build_object('snapshot', now::text, 'horizon', coalesce(
      (SELECT min(running::text::bigint) FROM pg_snapshot_xip(now) AS running
@@ -65,7 +67,9 @@ impl Progress {
     /// Combines two valid progress values by taking the later snapshot, the later horizon and the larger baseline.
     pub fn max(&self, other: &Self) -> Self {
         let later = if other.snapshot.covers(&self.snapshot) { other } else { self };
-        let baseline = self.baseline.iter().chain(&other.baseline).max_by_key(|it| it.extent());
+        // Either baseline may be absent. `extent` is greater for the baseline that covers more rows.
+        let baselines = self.baseline.iter().chain(&other.baseline);
+        let baseline = baselines.max_by_key(|baseline| baseline.extent());
         Self {
             snapshot: later.snapshot.clone(),
             horizon: self.horizon.max(other.horizon),
@@ -112,6 +116,7 @@ impl Progress {
     pub fn past_horizon_sql(&self) -> String {
         match self.effective_horizon() {
             0 => "true".to_owned(),
+            // The `xmin` is in that range if it is fewer transactions past the horizon than the next transaction ID is.
             horizon => format!(
                 "({} < (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {horizon}))",
                 self.xmin_distance_sql()

@@ -80,10 +80,12 @@ impl BlockScan {
         Self::from_segments(table, vec![ScanSegment { files, rows }], limits)
     }
 
-    /// Scans the files for which `select` returns a condition, one partition after the other. `filter` applies to all.
+    /// Scans one partition after the other. `select` returns the condition for the wanted rows of a file, or `None` to skip the
+    /// file. The rows of every file must also meet `filter`.
     ///
-    /// The role may have privileges only on the root, so a partition is selected by its constraint. Hash partitions and
-    /// inheritance children have none that the planner could use, and are read together.
+    /// The database role may have privileges only on the root table. So each statement queries the root, and includes one
+    /// partition's constraint, by which the planner prunes the others. Hash partitions and inheritance children have no
+    /// constraint that the planner could use, so they are all read together.
     pub async fn by_partition(
         session: &SqlSession,
         table: &Arc<Table>,
@@ -193,18 +195,21 @@ impl BlockScan {
             .await
     }
 
-    /// Shortens the current range by `factor`, but at least by half. Returns false if it is already the shortest.
+    /// Divides the length of the current range by `factor`, or by 2 if that is more. Returns false if the range already had the
+    /// minimum length.
     pub fn shrink(&mut self, factor: u64) -> bool {
         let before = self.range_blocks;
         self.resize_range(before / factor.max(2));
         self.range_blocks < before
     }
 
-    /// Moves to the next range. Fails with [`REWRITTEN`] if rows may have been missed.
+    /// Moves to the next range. At the end of a segment, it fails with the code [`REWRITTEN`] if one of the files was rewritten
+    /// meanwhile, because the scan may then have missed rows.
     pub async fn advance(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
         let took = self.step_began.take().map(|it| it.elapsed()).unwrap_or_default();
         self.range_start += self.range_blocks;
+        // `bytes_from` is the size of the rest of a file, from the given block on.
         let is_segment_done = files.iter().all(|file| file.bytes_from(self.range_start) == 0);
         if is_segment_done {
             files::check_not_rewritten(session, &self.table, files).await?;

@@ -22,8 +22,8 @@ impl UnorderedSequence {
     /// named `seq`, so that a new one needs another name.
     pub fn cause_and_fix(&self, table: &TableName, has_seq_column: bool) -> (String, String) {
         let Self { name, increment, cache, .. } = self;
-        // The fix adds a column instead of changing the increment, because an application that allocates blocks of IDs
-        // depends on the increment.
+        // If the increment is wrong, the fix is to add a serial column, by which the relay then sorts. The increment itself must
+        // not change, because an application that allocates blocks of IDs depends on it.
         let column = if has_seq_column { "outbox_seq" } else { "seq" };
         let add_column_fix = format!(
             "`ALTER TABLE {} ADD COLUMN {column} bigserial`, and grant its writers USAGE on the new sequence (this \

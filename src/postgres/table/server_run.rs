@@ -13,7 +13,7 @@ use crate::primitives::sabotage::{self, Fault};
 pub const RESTARTED: &str = "restarted";
 
 const POSTMASTER_START_TIME: &str = "extract(epoch FROM pg_postmaster_start_time())";
-/// Reveals a backend crash, which keeps the postmaster running, but resets the statistics.
+/// When the statistics were last reset. Recovery from a backend's crash changes this time, but not the postmaster's start time.
 const STATISTICS_RESET_TIME: &str = "extract(epoch FROM pg_stat_get_bgwriter_stat_reset_time())";
 
 const ERROR_CONTEXT: &str = "identifying the server";
@@ -23,8 +23,10 @@ const ERROR_CONTEXT: &str = "identifying the server";
 pub struct ServerRun(String);
 
 impl ServerRun {
-    /// Identifies the current run of the server. Call this outside a transaction and before reading the state: behind a
-    /// pooler, the server can change between statements.
+    /// Identifies the current run of the server. Call this outside a transaction, which a failure of the first query would abort.
+    ///
+    /// Also call it before reading the stored state. Behind a pooler, the server can change between two statements, so the
+    /// opposite order could pair the old server's state with the new server's run.
     pub async fn read(session: &SqlSession) -> Result<Self, Failure> {
         match Self::identify_by(
             session,
@@ -40,6 +42,7 @@ impl ServerRun {
         }
     }
 
+    /// Evaluates the SQL `expression`, whose text differs between runs, and returns the run that its current value identifies.
     async fn identify_by(session: &SqlSession, expression: &str) -> Result<Self, Failure> {
         let row = session.query_one(ERROR_CONTEXT, &format!("SELECT {expression}"), &[]).await?;
         Ok(Self::new(expression, row.get(0)))
@@ -47,7 +50,7 @@ impl ServerRun {
 
     /// Returns the run in which the SQL `expression` has this value.
     pub fn new(expression: &str, value: &str) -> Self {
-        // This sabotage makes every run look like the same one.
+        // "Incarnation" is another word for a run. This sabotage makes the condition always hold, so that restarts go unnoticed.
         match sabotage::active(Fault::IgnoreIncarnation) {
             true => Self("true".to_owned()),
             false => Self(format!("{expression} = {}", literal(value))),

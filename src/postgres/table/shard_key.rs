@@ -38,7 +38,9 @@ impl ShardKey {
             let role = Role::ALL.into_iter().find(|role| role.name() == name);
             match role.map(|role| shape.role(role)) {
                 Some(RoleSource::Column(index)) => Some(*index),
+                // The configuration gives the role a constant value, so it has no column.
                 Some(RoleSource::Literal(_) | RoleSource::Null) => None,
+                // The table lacks the role, or `name` is not a role.
                 Some(RoleSource::Missing) | None => shape.column_index(name),
             }
         };
@@ -54,7 +56,9 @@ impl ShardKey {
         let index = column_index(shard_column);
         let column =
             index.and_then(|it| columns.get(it)).ok_or_else(|| invalid_column("does not exist"))?;
-        if config.ordering_key().into_iter().all(|part| column_index(part) != index) {
+        let is_in_ordering_key =
+            config.ordering_key().into_iter().any(|part| column_index(part) == index);
+        if !is_in_ordering_key {
             return Err(invalid_column("is not part of its ordering key"));
         }
         if column.is_custom {
@@ -72,8 +76,8 @@ impl ShardKey {
         Ok(Self { column: column.name.clone(), number: column.number, function: function.into() })
     }
 
-    /// Returns the SQL condition for the rows of one shard. Every row meets that of exactly one shard: the mask, 2^31 - 1,
-    /// avoids negative remainders, and NULL belongs to shard 0.
+    /// Returns the SQL condition for the rows of one shard. Every row belongs to exactly one shard: the hash is masked with
+    /// 2^31 - 1 so that its remainder is never negative, and a row whose shard column is NULL goes to shard 0.
     pub fn predicate(&self, Shard { index, count: shard_count }: Shard) -> String {
         let function = &self.function;
         let column = escape_identifier(&self.column);
@@ -87,7 +91,7 @@ impl ShardKey {
         self.function == other.function && self.number == other.number
     }
 
-    /// Adapts the key to `table` in a logical copy of the database, which keeps column names but not their numbers.
+    /// Adapts the key to `table` in a logical copy of the database, such as a restored dump, which keeps column names but not their numbers.
     /// A missing column gets the number 0, which matches no column.
     #[must_use]
     pub fn for_logical_copy(&self, table: &Table) -> Self {

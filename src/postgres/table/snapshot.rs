@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+/// The lowest ID that PostgreSQL assigns to a transaction. The IDs below it are reserved.
 const FIRST_NORMAL_XID: u64 = 3;
 
 /// A snapshot, whose text form is `xmin:xmax:running,…`. It sees every transaction before `xmax`, except those that were
@@ -78,7 +79,8 @@ impl PgSnapshot {
 
     /// Returns the transactions that `later` sees and this snapshot does not.
     pub fn newly_visible_in(&self, later: &Self) -> impl Iterator<Item = u64> {
-        self.running.iter().copied().chain(self.xmax..later.xmax).filter(|xid| later.sees(*xid))
+        let unseen = self.running.iter().copied().chain(self.xmax..later.xmax);
+        unseen.filter(|xid| later.sees(*xid))
     }
 }
 

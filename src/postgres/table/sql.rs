@@ -42,12 +42,12 @@ impl Condition {
 
     /// Joins the conditions with `AND`. The result is true if there are none.
     pub fn all(conditions: impl IntoIterator<Item = Self>) -> Self {
-        Self::join(conditions, " AND ", true)
+        Self::join(conditions, " AND ", /* value_if_empty */ true)
     }
 
     /// Joins the conditions with `OR`. The result is false if there are none.
     pub fn any(conditions: impl IntoIterator<Item = Self>) -> Self {
-        Self::join(conditions, " OR ", false)
+        Self::join(conditions, " OR ", /* value_if_empty */ false)
     }
 
     pub fn and(&self, other: &Self) -> Self {

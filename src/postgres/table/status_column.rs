@@ -3,7 +3,7 @@
 //! The poller reads the unmarked rows together with an *identity* of each, and marks the rows with those identities once
 //! their events are settled. An identity must never match a row that was not read, because its event would be lost.
 //!
-//! The *order column* is the table's identity or serial column, and its `xid` column holds the inserting transaction.
+//! The *order column* is the table's identity or serial column, and the *`xid` column* holds the ID of the inserting transaction.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -121,8 +121,9 @@ impl Table {
             return version.to_owned();
         };
 
-        // The key and the order value of a deleted row can be reused, so the identity includes all columns that date the
-        // insert, and the table's file. A table rewrite changes the file, so the rows in flight are then redelivered.
+        // After a row is deleted, a new row can get the same key and order value. To distinguish the two, the identity also includes
+        // every column that shows when the row was inserted, and the table's file node, which `TRUNCATE` changes. A table rewrite
+        // changes the file node too, so the rows in flight at that time stay unmarked, and are redelivered.
         let insert_columns = [
             self.order_sql(),
             self.created_at_sql(),
@@ -142,8 +143,9 @@ impl Table {
 
     /// Returns the SQL list that stands in for a unique key: the order column and the hash of the event.
     ///
-    /// No index makes it unique, but rows that also share their creation time or `xid` are duplicates of one event.
-    /// Returns `None` if the table has neither of those, or no order column.
+    /// Several rows can have the same values in this list. But the identity also includes the creation time and the `xid`, and
+    /// rows that agree in all of these are duplicates of one event, so marking them together loses nothing.
+    /// Returns `None` if the table has no order column, or has neither a creation time nor an `xid` column.
     fn substitute_key(&self) -> Option<String> {
         if self.xid_column.is_none() && self.created_at_sql().is_none() {
             return None;

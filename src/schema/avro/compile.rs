@@ -35,7 +35,8 @@ pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
 
     let mut types = Vec::new();
     let mut names = Vec::new();
-    // Converting a type appends the types that it contains to the list, so the list serves as a work queue.
+    // `reachable` serves as a work queue: its first `types.len()` entries are converted, and converting the next one appends
+    // the types that it contains.
     while let Some(next) = compiler.reachable.get(types.len()).cloned() {
         types.push(compiler.convert(&next)?);
         names.push(next.names());
@@ -135,10 +136,12 @@ impl<'a> Compiler<'a> {
 
     /// Returns the definition of the type that `json` denotes, either inline or by name.
     fn resolve(&self, json: &'a Value, namespace: &str) -> Result<Definition<'a>, String> {
+        // A type is written either by itself, as in `"long"`, or inside an object, as in `{"type": "long"}`.
         let inner = json.get("type").unwrap_or(json);
         let kind = match inner {
             Value::Array(_) => return Ok(Definition::new("union", inner, namespace)),
-            // In `{"type": {…}, "logicalType": …}`, the outer logical type applies to an unnamed type that has none.
+            // In `{"type": {…}, "logicalType": …}`, the outer logical type applies to the inner type, unless the inner type is
+            // named or has its own logical type.
             Value::Object(_) if json.get("type").is_some() => {
                 let mut found = self.resolve(inner, namespace)?;
                 if found.logical_type_json.get("logicalType").is_none() && found.name.is_empty() {
@@ -156,7 +159,8 @@ impl<'a> Compiler<'a> {
             return Ok(definition);
         }
 
-        // Either `json` defines a named type, or `kind` is the name of one, in this namespace or in none.
+        // What remains is a named type, which the first pass has collected. Either `json` is its definition, or `kind` refers to it
+        // by name. Such a name is looked up in the current namespace first, and then without a namespace.
         let name =
             if definition.name.is_empty() { full_name(kind, namespace) } else { definition.name };
         let found = self.definitions.get(&name).or_else(|| self.definitions.get(kind));
@@ -184,6 +188,7 @@ impl<'a> Compiler<'a> {
         let Definition { kind, json, namespace, .. } = definition;
         let invalid_attribute =
             |key| format!("`{}` needs a valid `{key}`", definition.branch_name());
+        // This resolves the type in the attribute `key` of `json`, and returns its index.
         let mut child_type = |json: &'a Value, key| {
             let found =
                 self.resolve(json.get(key).ok_or_else(|| invalid_attribute(key))?, namespace)?;
@@ -251,6 +256,7 @@ fn compile_scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Sc
     let logical_type = string_attribute(json, "logicalType").unwrap_or_default();
     Ok(match (definition.kind, logical_type, precision_and_scale) {
         ("bytes" | "fixed", "decimal", Some((precision, scale))) => {
+            // The limit on digits also applies to the bytes of a `fixed`, since no decimal needs more bytes than it has digits.
             if precision.max(size.unwrap_or(0)) > MAX_PRECISION {
                 return Err(format!("a decimal has more than {MAX_PRECISION} digits"));
             }

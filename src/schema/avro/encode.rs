@@ -68,8 +68,9 @@ impl<'s> Encoder<'s> {
             AvroType::Record(fields) => self.nested()?.write_record(fields, json, out),
             AvroType::Union(branches) => {
                 let choice = self.choose_branch(branches, json)?;
-                // If the payload names the branch, the choice holds only the inner value, which is shorter. A string
-                // there could be either a decimal's digits or its raw bytes.
+                // If the payload names the branch, as in `{"bytes": "09"}`, then `choice.json` is only the inner value, and so is
+                // shorter than `json`. In that notation, a string for a decimal could mean either its digits or its raw bytes, so
+                // it is rejected if both readings are possible.
                 let is_named_branch = choice.json.len() < json.len();
                 if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.type_index]
                 {
@@ -167,13 +168,15 @@ impl<'s> Encoder<'s> {
         branches: &[(String, TypeIndex)],
         json: &'j str,
     ) -> Result<BranchChoice<'j>, Violation> {
+        // This is set if the value is not `null`, and the union has only one branch other than `null`.
         let sole_branch = match self.schema.sole_non_null_branch(branches) {
             Some((position, type_index)) if json != "null" => {
                 Some(BranchChoice { position, type_index, json })
             }
             _ => None,
         };
-        let members = if json.starts_with('{') { Some(Members::parse(json)?) } else { None };
+        let is_object = json.starts_with('{');
+        let members = if is_object { Some(Members::parse(json)?) } else { None };
         let named = members.as_ref().and_then(|members| named_branch(branches, members));
         let is_candidate =
             |choice: &BranchChoice<'_>| match (&self.schema[choice.type_index], named) {
@@ -184,11 +187,12 @@ impl<'s> Encoder<'s> {
 
         // The common union of `null` and one type needs no search, unless the value is an object that does not match.
         if let Some(choice) = sole_branch
-            && (members.is_none() || is_candidate(&choice))
+            && (!is_object || is_candidate(&choice))
         {
             return Ok(choice);
         }
 
+        // Collect every possible reading: each branch that matches the value as a whole, and the branch that the value names.
         let mut candidates = SmallVec::<[BranchChoice<'_>; 2]>::new();
         for (position, (_, type_index)) in branches.iter().enumerate() {
             let choice = BranchChoice { position, type_index: *type_index, json };
@@ -202,7 +206,8 @@ impl<'s> Encoder<'s> {
             }
         }
 
-        // Records with the same field names may differ in a field's type, such as an enum that serves as a tag.
+        // Several record branches can have the same field names, and differ only in a field's type, such as an enum that serves as a
+        // tag. Narrow the candidates to those whose fields accept the values, unless that would leave none.
         let accepts_values =
             |choice: &BranchChoice<'_>| self.fields_accept_values(choice, members.as_ref());
         if candidates.len() > 1 && !self.is_default && candidates.iter().any(accepts_values) {
@@ -213,6 +218,7 @@ impl<'s> Encoder<'s> {
             // Encoding with the only non-null branch will fail too, but with a more precise violation.
             [] => sole_branch.ok_or_else(|| Violation::new("matches no branch of its union")),
             [only] => Ok(*only),
+            // Avro specifies that a default belongs to the first branch that matches it.
             [first, ..] if self.is_default => Ok(*first),
             several => self.preferred_numeric_branch(several).ok_or_else(|| {
                 Violation::new(

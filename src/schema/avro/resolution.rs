@@ -98,6 +98,7 @@ fn can_read_scalar(reader_type: &Scalar, writer_type: &Scalar, reader_names: &Ty
         _ => match (underlying(reader_type), underlying(writer_type)) {
             (Some(plain), None) => can_read_scalar(&plain, writer_type, reader_names),
             (None, Some(plain)) => can_read_scalar(reader_type, &plain, reader_names),
+            // These are the promotions that Avro allows. `Bytes` without a size is the type `bytes`, as opposed to a `fixed`.
             _ => matches!(
                 (reader_type, writer_type),
                 (Long, Int)
@@ -114,6 +115,7 @@ fn can_read_scalar(reader_type: &Scalar, writer_type: &Scalar, reader_names: &Ty
 fn underlying(scalar: &Scalar) -> Option<Scalar> {
     match scalar {
         Scalar::Uuid => Some(Scalar::String),
+        // The second field is the unit. Avro stores `date` and `time-millis` as an `int`, and the other times as a `long`.
         Scalar::Temporal(Temporal::Date, _) | Scalar::Temporal(Temporal::Time, MILLIS) => {
             Some(Scalar::Int)
         }

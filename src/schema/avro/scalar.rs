@@ -85,13 +85,15 @@ impl Scalar {
         };
         let has_exact_scale = *scale > 0
             && text.split_once('.').is_some_and(|(_, fraction)| fraction.len() == *scale);
+        // Read the string's bytes as a big-endian integer, as Avro would, and check that it has at most `precision` digits.
         let bytes_are_within_precision = || {
             let integer = decimal::to_text(text.as_bytes(), /* scale */ 0);
             decimal::parse_unscaled(&integer, *precision, /* scale */ 0).is_some()
         };
-        let may_be_bytes = size.is_none_or(|size| size == text.len())
-            && text.len() <= *precision
-            && bytes_are_within_precision();
+        let fits_fixed_size = size.is_none_or(|size| size == text.len());
+        // A decimal needs no more bytes than it has digits, so a longer string is ruled out without converting it.
+        let may_be_bytes =
+            fits_fixed_size && text.len() <= *precision && bytes_are_within_precision();
         if may_be_bytes && !has_exact_scale {
             return Err(Violation::new(
                 "may be a decimal's bytes, as in Avro's JSON encoding; write it as a number, or without the name of its branch",
@@ -155,6 +157,8 @@ impl Scalar {
                 write_bytes_or_fixed(&bytes, *size, out)?;
             }
             Self::Temporal(kind, unit) => {
+                // The number counts the type's units. Some JSON libraries write seconds instead, as in `1767261600.0`, which would
+                // silently become a wrong time.
                 let is_valid = |count: &i64| {
                     kind.is_in_range(*count, *unit) && !kind.looks_like_epoch_seconds(text)
                 };
@@ -209,6 +213,7 @@ impl Scalar {
             }
             Self::Temporal(kind, unit) => {
                 let count = read_long(data)?;
+                // A time that RFC 3339 cannot express is shown as a number.
                 kind.format(count, *unit).map_or(json!(count), |text| json!(text))
             }
         };
@@ -221,7 +226,7 @@ impl Scalar {
         [Self::Int, Self::Long, Self::Double, Self::Float].iter().position(|it| it == self)
     }
 
-    /// Returns the error for a value that this type cannot hold. `json` only selects the wording, and is never quoted.
+    /// Returns the error for a value that this type cannot hold. The value `json` affects the wording, but never appears in it.
     pub(super) fn violation(&self, json: &str) -> Violation {
         let expected = match self {
             Self::Null => "null",

@@ -22,6 +22,7 @@ pub(super) enum Temporal {
 impl Temporal {
     /// Parses `text` into a count of units, rounding down. Returns `None` if it is invalid or out of range.
     pub(super) fn parse(self, text: &str, unit_nanos: i64) -> Option<i64> {
+        // The parser accepts only full timestamps, so any other type is first completed to one.
         let time = match self.timestamp_affixes() {
             ("", "") => OffsetDateTime::parse(text, &Rfc3339),
             (before, after) => OffsetDateTime::parse(&[before, text, after].concat(), &Rfc3339),
@@ -52,7 +53,8 @@ impl Temporal {
     /// Returns whether `number` has a decimal point or an exponent, and is plausible only as seconds since 1970.
     /// Some JSON libraries write times in that form, which would silently be misread in the type's own unit.
     pub(super) fn looks_like_epoch_seconds(self, number: &str) -> bool {
-        // As milliseconds, a number below 1e11 would precede March 1973. As days, 3e6 would follow the year 9999.
+        // These are the magnitudes that make sense as seconds, but not in the type's unit. As seconds, 1e11 is beyond the year 5000.
+        // A timestamp below 1e11 milliseconds would precede March 1973, and a date of 3e6 days or more would follow the year 9999.
         let range = match self {
             Self::Date => 3e6..1e11,
             Self::Time => return false,

@@ -87,8 +87,10 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         9 => {
             let mut schema =
                 logical(if schema_rng.random() { "bytes" } else { "fixed" }, "decimal");
+            // Only a `fixed` uses the name and the size. Ten bytes are enough for the precision of 21 digits.
             schema["name"] = json!(name);
             schema["size"] = json!(10);
+            // Avro stores `long` as the unscaled value, so at scale 2 the number is `long` / 100.
             let text = format!(
                 "{}{}.{:02}",
                 if long < 0 { "-" } else { "" },
@@ -223,6 +225,7 @@ fn a_decimal_is_never_rounded() {
     let decimal = |json| round_trip(logical("bytes", "decimal"), json);
     assert_eq!(decimal("1234567890123456789.010"), r#""1234567890123456789.01""#);
     assert_eq!(decimal("-5e-2"), r#""-0.05""#);
+    // The type allows 19 digits before the point and 2 after it. The first three values need more, and the rest are not numbers.
     for wrong in ["0.001", "1e19", "1e2000000000", r#""1,5""#, r#""""#] {
         assert_eq!(decimal(wrong), "`$` must be a decimal with precision 21 and scale 2");
     }
@@ -259,8 +262,10 @@ fn a_branch_can_be_named_in_a_union_that_also_has_a_map() {
     let map = json!({"type": "map", "values": "string"});
     let fields = json!([{"name": "a", "type": "string"}]);
     let schema = compile(&[json!([map, record("x.A", fields)])]).unwrap();
+    // The first byte is the doubled branch index: 0 for the map, and 2 for the record.
     let branch = |json: &str| schema.encode(json.as_bytes()).unwrap()[0];
     assert_eq!([r#"{"map": {"a": "b"}}"#, r#"{"x.A": {"a": "b"}}"#].map(branch), [0, 2]);
+    // The map cannot hold an object, so the first `map` names the branch. It can hold a string, so the second `map` is a key.
     for (json, decoded) in
         [(r#"{"map": {"a": "b"}}"#, r#"{"a":"b"}"#), (r#"{"map": "b"}"#, r#"{"map":"b"}"#)]
     {
@@ -290,6 +295,7 @@ fn references_equal_inline_definitions_and_defaults_are_checked() {
 fn nesting_is_limited() {
     let list = || record("L", json!([{"name": "n", "type": ["null", "L"]}]));
     let nested = |depth| r#"{"n":"#.repeat(depth) + "null" + &"}".repeat(depth);
+    // The limit, `MAX_DEPTH`, is 64 levels.
     assert_eq!(round_trip(list(), &nested(64)), nested(64));
     assert!(round_trip(list(), &nested(5000)).ends_with("64 levels deep"));
 }
@@ -301,6 +307,7 @@ fn epoch_seconds_are_rejected_and_other_numbers_keep_their_value() {
         assert_eq!(time(json), r#""2026-01-01T10:00:00Z""#);
     }
     assert_eq!(time("0.0"), r#""1970-01-01T00:00:00Z""#);
+    // A number counts as seconds if it has a decimal point or an exponent, and its magnitude is at least 1 and below 1e11.
     for json in ["1767261600.000000000", "1767261600.5", "1.7672616E9", "-86400.0"] {
         assert!(time(json).contains("looks like epoch seconds"), "{json}");
     }
@@ -312,6 +319,8 @@ fn a_decimal_string_in_a_named_branch_is_rejected_if_it_may_be_raw_bytes() {
     let decimal = |json| round_trip(json!(["null", logical("bytes", "decimal")]), json);
     // Avro's JSON encoding would read "09" as the two bytes 0x30 and 0x39.
     assert!(decimal(r#"{"bytes": "09"}"#).contains("Avro's JSON encoding"));
+    // These are unambiguous. In order, they name no branch, are not a string, have exactly the type's two decimal places, and
+    // would exceed the precision if read as bytes.
     for json in
         [r#""09""#, r#"{"bytes": 9}"#, r#"{"bytes": "9.00"}"#, r#"{"bytes": "9.000000000"}"#]
     {
@@ -342,6 +351,7 @@ fn a_null_or_empty_array_is_skipped_only_if_no_field_can_hold_it() {
     let json = br#"{"lines": [], "limit": null, "count": null, "other": null, "more": []}"#;
     let no_prefix = &[];
     let skippable = OptionalMembers { nulls: true, empty_arrays: true };
+    // `lines` and `limit` can hold their values. `count` cannot be null, and gets its default. `other` and `more` have no field.
     let data = schema.encode_json(no_prefix, json, skippable);
     assert_eq!(
         schema.decode(&data.unwrap()).unwrap(),

@@ -74,7 +74,7 @@ pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
-    // `parse_all` takes a function that preprocesses each text, which only Avro schemas need.
+    // This gives the name and the JSON of each document, root first. The argument preprocesses each text, and here leaves it as it is.
     let parsed = texts.parse_all(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
     let documents = index_documents(&parsed);
@@ -85,7 +85,8 @@ pub(super) fn compile(
             .with_base_uri(utf8_percent_encode(&base, NOT_IN_URI).to_string())
     };
 
-    // Prefer the linear-time regex engine, which fails to compile lookaround and backreferences.
+    // Try the linear-time regex engine first. If a pattern has lookaround or backreferences, that fails, and the backtracking engine
+    // is used. The choice affects only `patternProperties`, because `validation_options` replaces the keyword `pattern`.
     if let Ok(validator) = options().with_pattern_options(PatternOptions::regex()).build(root) {
         return Ok((validator, false));
     }
@@ -147,10 +148,13 @@ fn index_documents(parsed: &[(&str, Value)]) -> Documents {
     let root_folder = parsed.first().and_then(|(_, root)| absolute_id(root)?.rsplit_once('/'));
     let mut by_url = HashMap::new();
     for (name, document) in parsed {
-        // A relative `$ref` resolves against the `$id` of the schema that contains it.
+        // If the root has the `$id` `https://host/folder/a`, its `"$ref": "b"` asks for `https://host/folder/b`. The document named
+        // `b` must therefore be found under that URL too.
         let sibling = root_folder.map(|(folder, _)| format!("{folder}/{name}"));
         let urls = [Some(document_url(name)), absolute_id(document).map(str::to_owned), sibling];
         for url in urls.into_iter().flatten() {
+            // The validator normalizes a URL before it asks for the document, so the keys are normalized by the same parser. That
+            // parser needs percent-encoded input.
             let url = utf8_percent_encode(url.trim_end_matches('#'), NOT_IN_URI).to_string();
             let normalized = jsonschema::uri::from_str(&url).map_or(url, Uri::into_string);
             by_url.entry(percent_decoded(&normalized)).or_insert_with(|| document.clone());

@@ -67,6 +67,7 @@ pub(super) async fn check_not_rewritten(
     table: &Table,
     files: &[TableFile],
 ) -> Result<(), Failure> {
+    // The query checks that the table's name still resolves to the same OID, and that no file has a new file node.
     let (oids, nodes): (Vec<i64>, Vec<i64>) =
         files.iter().map(|it| (i64::from(it.oid), i64::from(it.node))).unzip();
     let sql = format!(
@@ -110,8 +111,8 @@ pub(super) async fn partition_constraints(
         return Ok(None);
     };
 
-    // A constraint can name a type or a function in a schema that the role may not use. A query that reads no rows then
-    // fails with a permanent error.
+    // A constraint is unusable if it names a type or a function in a schema that the database role may not use. To find out, run
+    // a query that contains all the constraints but reads no rows. It then fails with an error that a retry would not resolve.
     let probe_sql = format!(
         "SELECT FROM {} WHERE false AND {}",
         table.name.sql(),
