@@ -53,7 +53,7 @@ const SQL_COMMANDS: [&str; 14] = [
     "SHOW", "DO", "BEGIN", "COMMIT",
 ];
 
-/// Reports each token for whose index `is_banned` returns true.
+/// Reports each token for whose index `is_banned` returns true. A string literal is a single token, which includes its quotes.
 fn find_tokens(source: &Source, is_banned: impl Fn(usize) -> bool) -> Vec<String> {
     let banned = (0..source.tokens.len()).filter(|index| is_banned(*index));
     banned.map(|index| source.violation(index, source.token_text(index))).collect()
@@ -77,11 +77,12 @@ fn postgres_names(source: &Source) -> Vec<String> {
     find_tokens(source, |index| {
         let name = source.token_text(index);
         let has_word = name.split('_').any(|it| ["lsn", "LSN", "postgres"].contains(&it));
-        !name.contains('"') && (has_word || name.contains("Lsn") || name == "SqlSession")
+        let is_string_literal = name.contains('"');
+        !is_string_literal && (has_word || name.contains("Lsn") || name == "SqlSession")
     })
 }
 
-/// Reports async code, clocks, I/O and unseeded randomness.
+/// Reports async code, clocks, I/O and unseeded randomness. `Now::read` is the relay's own function for reading the clocks.
 fn nondeterminism(source: &Source) -> Vec<String> {
     let io = ["std/io", "std/fs", "std/net", "std/thread", "std/process", "std/env", "crate/net"];
     let seeded = ["rand/Rng", "rand/SeedableRng", "rand/rngs/SmallRng"];
@@ -114,6 +115,7 @@ fn database_access(source: &Source) -> Vec<String> {
         find_paths(
             source,
             &["crate/postgres/client"],
+            // The connection settings and this SQLSTATE constant are allowed, because neither accesses the database.
             &["crate/postgres/client/Settings", "crate/postgres/client/CANNOT_CONNECT_NOW"],
         ),
     ]
@@ -147,7 +149,8 @@ fn enforce(module: &str, rule: fn(&Source) -> Vec<String>, examples: &[&str]) {
     assert_no_violations(&sources.into_iter().flat_map(rule).collect::<Vec<_>>());
 }
 
-/// The client derives its deadline from `Limits`, and would not know of a timeout in SQL text.
+/// Other modules must pass their timeouts to `postgres::client` as a `Limits` value. The client derives its own deadline from that
+/// value, and would not know of a timeout in SQL text.
 #[test]
 fn only_the_client_writes_timeouts_into_sql() {
     let rule = |source: &Source| {
@@ -191,6 +194,7 @@ fn cassandra_and_the_checks_of_sinks_use_nothing_of_postgresql() {
         [find_paths(source, &["crate/postgres"], &[]), find_patterns(source, &["PostgresConfig"])]
             .concat()
     };
+    // These are the modules of `pgoutbox check` that examine sinks, and so apply to every backend.
     let checks = ["sinks", "kafka", "rabbitmq", "key_order", "cloudevents", "checked_sink"]
         .map(|name| format!("admin/check/{name}"));
     for module in checks.iter().map(String::as_str).chain(["cassandra", "admin/cassandra"]) {
@@ -275,6 +279,7 @@ fn admin_neither_prints_nor_prompts() {
 #[test]
 fn a_crate_is_used_only_by_its_owners() {
     let example = |path| foreign_crates(&Source::new(path, "use rdkafka::Client;"));
+    // A module whose name merely starts like the owner's is not within the owner.
     assert_eq!(example("sink/kafka_two"), ["sink/kafka_two.rs:1: rdkafka::Client"]);
     assert_no_violations(&example("sink/kafka/send"));
     assert_no_violations(&ALL_SOURCES.iter().flat_map(foreign_crates).collect::<Vec<_>>());

@@ -66,6 +66,7 @@ fn child<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
 }
 
 /// Reports the modules under `prefix` that are missing from `order`, or that use a later one.
+/// `prefix` is a folder with a trailing `/`, or is empty for the top level of `src`.
 fn order_violations(prefix: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
     let rank = |module: &str| order.iter().position(|name| *name == module);
     let mut found = Vec::new();
@@ -135,6 +136,7 @@ fn each_folder_uses_only_earlier_ones() {
 #[test]
 fn a_postgres_folder_uses_only_earlier_ones() {
     let modules = modules_of("postgres");
+    // `fuzz` has the entry points of the fuzzers. It is declared last, so it may use every layer.
     assert_eq!(modules, [&POSTGRES_FOLDERS[..], &["fuzz"]].concat());
     assert_no_violations(&order_violations("postgres/", &modules, &ALL_SOURCES));
 }

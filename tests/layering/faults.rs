@@ -26,7 +26,8 @@ fn unused_faults(definition: &str, tests: &str) -> Vec<String> {
         .filter_map(|line| line.trim().strip_suffix(','))
         .filter(|line| !line.contains(' '));
 
-    // Without its underscores, a snake-case name equals the variant in lower case.
+    // A test names a fault either by its variant or as a string in snake case. Without its underscores, that string equals the
+    // variant's name in lower case.
     let tests = tests.replace('_', "");
     let is_used = |name: &&str| {
         tests.contains(&format!("Fault::{name}"))

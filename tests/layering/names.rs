@@ -36,6 +36,7 @@ fn duplicates(sources: &[Source]) -> Vec<String> {
     }
 
     defined.retain(|_, files| {
+        // The name is acceptable if each definition is in a different module directly under `sink`.
         let sinks = files.iter().filter_map(|file| file.strip_prefix("sink/")?.split('/').next());
         let is_once_per_sink = sinks.collect::<BTreeSet<_>>().len() == files.len();
         files.len() > 1 && !is_once_per_sink

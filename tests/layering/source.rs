@@ -113,8 +113,10 @@ impl Source {
                 index += 1;
                 loop {
                     index = match self.token_text(index) {
+                        // The empty text stands for the end of the file.
                         "}" | "" => return index + 1,
                         "," => index + 1,
+                        // Skip the keyword and the alias.
                         "as" => index + 2,
                         _ => self.expand_use_tree(index, prefix.clone(), paths),
                     };
@@ -133,7 +135,8 @@ impl Source {
         index + 1
     }
 
-    /// The index after the item that starts at this index.
+    /// Returns the index of the first token after the item or field that starts at `start`. An item ends with its own `}`, `;` or `,`,
+    /// or else just before the closing bracket of whatever encloses it.
     fn item_end(&self, start: usize) -> usize {
         let mut depth = 0;
         for index in start..self.tokens.len() {
@@ -197,8 +200,10 @@ fn token_length(text: &str) -> usize {
     if let Some(raw) = text.strip_prefix('r').or_else(|| text.strip_prefix("br"))
         && let Some(body) = raw.trim_start_matches('#').strip_prefix('"')
     {
-        let end = format!("\"{}", "#".repeat(raw.len() - body.len() - 1));
-        return length_through(text.len() - body.len(), &end);
+        let hash_count = raw.len() - raw.trim_start_matches('#').len();
+        let end = format!("\"{}", "#".repeat(hash_count));
+        let body_start = text.len() - body.len();
+        return length_through(body_start, &end);
     }
 
     let mut characters = text.chars();
@@ -206,7 +211,8 @@ fn token_length(text: &str) -> usize {
         ('/', Some('/'), _) => length_through(2, "\n"),
         ('/', Some('*'), _) => length_through(2, "*/"),
         (':', Some(':'), _) => 2,
-        // These are character literals, with and without an escape. A lifetime matches neither.
+        // These are character literals, with and without an escape. A lifetime matches neither. With an escape, the search skips
+        // the opening quote, the backslash and the escaped character, which may itself be a quote.
         ('\'', Some('\\'), _) => length_through(3, "'"),
         ('\'', _, Some('\'')) => length_through(1, "'"),
         ('"', ..) => {

@@ -52,7 +52,7 @@ pub(crate) struct KafkaFaults {
     pub(crate) denies_broker_settings: bool,
     /// The cluster ID starts like that of a Redpanda cluster.
     pub(crate) has_redpanda_id: bool,
-    /// Each of these messages, starting with the last, fails one SASL login. Any other `PLAIN` login succeeds.
+    /// Each SASL login pops one error message from this list, and fails with it. Once the list is empty, every `PLAIN` login succeeds.
     pub(crate) login_errors: Vec<&'static str>,
 }
 
@@ -194,7 +194,8 @@ impl ProxyState {
             if let Some(produce) = pending.produce {
                 sleep_until(produce.respond_at).await;
                 holds_responses.wait_for(|holds| !*holds).await.map_err(io::Error::other)?;
-                // This precedes the write, because the client may send its next request immediately.
+                // The request stops counting as in flight before the response is written, because the client may send its next request
+                // immediately, and both would then be counted.
                 self.count_response(&produce.partition);
             }
             wire::write_frame(&mut client, &response).await?;

@@ -88,6 +88,7 @@ impl OutboxRow {
         }
     }
 
+    /// Returns the ID of the row's event, which is its offset.
     pub(crate) fn id(&self) -> String {
         self.offset.to_string()
     }
@@ -126,6 +127,7 @@ impl Keyspace {
             .default_execution_profile_handle(profile.build().into_handle())
             .keyspaces_to_fetch([&name]);
 
+        // The wait retries after each error, and panics only if the same error persists for too long.
         let connect = async || builder.build().await.map_err(|error| error.to_string());
         let session = wait_while_progressing("a Cassandra session", connect).await;
         Self {
@@ -187,8 +189,8 @@ impl Keyspace {
         threshold.parse().unwrap()
     }
 
-    /// Inserts `rows` with a TTL of one second, and waits until they have expired. Each leaves four tombstones, as when
-    /// a consumer gives its delivered rows a TTL.
+    /// Inserts `rows` with a TTL of one second, and waits until they have expired. This imitates a consumer that gives its delivered
+    /// rows a TTL. Each row leaves four tombstones, one for each column outside the primary key.
     pub(crate) async fn insert_expired(&self, rows: &[OutboxRow]) {
         let insert = format!(
             "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)

@@ -90,6 +90,7 @@ impl Management {
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+        // The status line looks like `HTTP/1.0 200 OK`. A malformed response gets the code 0, which is not a success.
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
         Ok((code, body.to_owned()))
     }

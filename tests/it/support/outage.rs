@@ -50,8 +50,10 @@ impl OutageSink {
     }
 
     pub(crate) async fn rabbit() -> Self {
-        let server = PrivateRabbit::start(RabbitVersion::Newest, &[]).await;
+        let extra_settings = &[];
+        let server = PrivateRabbit::start(RabbitVersion::Newest, extra_settings).await;
         let rabbit = Rabbit::create_on(server.node(), "outage");
+        // This creates the exchange to which the relay publishes, and one queue for each aggregate type, such as `order`.
         rabbit.create_layout(QueueKind::Quorum);
         Self::Rabbit((rabbit, server).into())
     }
@@ -99,6 +101,7 @@ impl OutageSink {
             }
             Self::Webhook(server) => {
                 let url = format!("http://127.0.0.1:{}", server.nginx.port);
+                // An HTTP sink replaces the stdout sink, whose name is `out`. The empty route sends every event to it.
                 Settings::stdout(database)
                     .with(
                         "sinks.out",
@@ -110,17 +113,21 @@ impl OutageSink {
     }
 }
 
-/// Creates the topic `order` with six partitions and a replication factor of 1.
+/// Creates the topic for the aggregate type `order`, under a unique name.
 async fn create_order_topic(brokers: &str) -> Topics {
     let topics = Topics::new(brokers, "outage");
-    topics.create("order", 6, 1, &[]).await;
+    let partitions = 6;
+    let replication_factor = 1;
+    let topic_settings = &[];
+    topics.create("order", partitions, replication_factor, topic_settings).await;
     topics
 }
 
 impl OutageFixture {
-    /// Starts the server and runs `init`. `source` is an object of additional settings under `source.postgres`.
-    pub(crate) async fn new(server: Server, sink: OutageSink, source: Value) -> Self {
-        let server = PrivatePostgres::start(server, &[]).await;
+    /// Starts PostgreSQL and runs `pgoutbox init`. `source` is an object of additional settings under `source.postgres`.
+    pub(crate) async fn new(version: Server, sink: OutageSink, source: Value) -> Self {
+        let server_settings = &[];
+        let server = PrivatePostgres::start(version, server_settings).await;
         let database = Database::create_on(&server.cluster(), "outage").await;
         let mut settings = sink.settings(&database);
         for (key, value) in source.as_object().unwrap() {
@@ -215,6 +222,7 @@ impl OutageFixture {
                     let skipped_requests = 0;
                     let all_requests = server.read(skipped_requests);
                     let count = arrivals.check_and_count(&all_requests, |request| &request.body);
+                    // An `Err` continues the wait, for as long as the count in it keeps changing.
                     if count == written { Ok(()) } else { Err(count) }
                 })
                 .await;

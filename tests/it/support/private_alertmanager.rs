@@ -1,4 +1,6 @@
 //! Runs an Alertmanager for a single test, and reads the alerts that it has received.
+//!
+//! The process runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! Runs Cassandra nodes for a single test, which may stop and restart them.
+//!
+//! A node runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
 
 use std::fs;
 
@@ -7,7 +9,8 @@ use tempfile::TempDir;
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
-/// The shell script that configures and runs a node.
+/// The shell script that configures and runs a node. Its arguments are the node's directory, address, data center, storage port and
+/// CQL port. It appends the directory's `extra.yaml` to `cassandra.yaml`.
 const NODE_SCRIPT: &str = include_str!("../../../dev/lib/cassandra-node");
 
 /// One node. Dropping it kills the process and deletes its data.
@@ -25,12 +28,14 @@ pub(crate) struct PrivateCassandra {
 impl PrivateCassandra {
     /// Starts the first node of a new cluster, in the data center `dc1`. `yaml` is added to its configuration.
     pub(crate) async fn start(yaml: &str) -> Self {
-        Self::create(1, "dc1", [free_port(), free_port()], yaml).await
+        let number = 1;
+        Self::create(number, "dc1", [free_port(), free_port()], yaml).await
     }
 
     /// Starts another node of the cluster.
     pub(crate) async fn start_peer(&self, number: u8, datacenter: &'static str) -> Self {
-        Self::create(number, datacenter, self.ports, "").await
+        let extra_yaml = "";
+        Self::create(number, datacenter, self.ports, extra_yaml).await
     }
 
     async fn create(number: u8, datacenter: &'static str, ports: [u16; 2], yaml: &str) -> Self {
@@ -71,7 +76,8 @@ impl PrivateCassandra {
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])
             .args(self.ports.map(|it| it.to_string()));
-        // Tests kill peers, which would restart without their keyspaces unless they flush schema changes to disk.
+        // Tests kill the peers, which are all nodes but the first. A killed node restarts without its keyspaces, unless it has
+        // flushed each schema change to disk.
         let is_peer = number > 1;
         command.env("CASSANDRA_FLUSH_SCHEMA", is_peer.to_string());
 

@@ -150,7 +150,7 @@ impl PrivateKafka {
         Self::lend(&POOL, two_brokers).await
     }
 
-    /// Lends a cluster from `pool`.
+    /// Lends a cluster from `pool`. If a new cluster has to be started, it has ACLs enabled, and either one broker or `two_brokers`.
     pub(crate) async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
         // These settings quickly return a partition's leadership to its preferred replica.
         let properties = [
@@ -159,11 +159,12 @@ impl PrivateKafka {
         ];
         let properties = properties.map(|(name, value)| (name, value.to_owned())).to_vec();
         let options = KafkaOptions {
-            more_brokers: two_brokers.into(),
+            more_brokers: usize::from(two_brokers),
             acls: true,
             properties,
             ..Default::default()
         };
+        // The pool heals an idle cluster if it has one, and otherwise starts a new cluster.
         pool.lend(async || Self::start(&options).await, Self::heal).await
     }
 
@@ -301,7 +302,7 @@ impl PrivateKafka {
             let fetch_all_topics = || client.fetch_metadata(None, Duration::from_secs(2));
             let metadata = tokio::task::block_in_place(fetch_all_topics);
 
-            // The wait continues for as long as the brokers' CPU time grows.
+            // An `Err` continues the wait for as long as its value changes, so the wait lasts while the brokers are using the CPU.
             let cpu_seconds: u64 =
                 self.brokers.iter().map(|broker| broker.process.cpu_seconds()).sum();
             match metadata {
@@ -367,10 +368,12 @@ const PRODUCTION_JVM_OPTIONS: &str =
 
 fn launch(dir: &Path) -> Process {
     let mut command = server_command(java());
-    // These save page faults and full collections during a start. Benchmarks keep the defaults.
+    // These JVM options save page faults and full garbage collections during a start. Benchmarks, which are release builds, omit them.
     if cfg!(debug_assertions) {
         command.args(["-XX:+UseTransparentHugePages", "-XX:MetaspaceSize=128m"]);
     }
+    // Kafka loads a key set only from a URL that is explicitly allowed. `kafka_arguments` is the path of a Java argument file with
+    // Kafka's class path and the options for a fast start.
     let keys = format!("file://{}", path_string(&dir.join(TOKEN_KEYS_FILE)));
     command
         .args(["-Xms64m", "-Xmx256m"])
@@ -423,7 +426,7 @@ fn server_properties(
         ("auto.create.topics.enable", "false".to_owned()),
         // Tests produce records with old timestamps, which retention must not delete.
         ("log.retention.ms", "-1".to_owned()),
-        // `LogManager.startup` allocates this as one array. The default of 128 MiB does not always fit
+        // The broker allocates this buffer, here 4 MiB, as one array at its start. The default of 128 MiB does not always fit
         // into the old generation of the heap (171 MiB), and the broker exits with `OutOfMemoryError`.
         ("log.cleaner.dedupe.buffer.size", (4 << 20).to_string()),
         ("offsets.topic.replication.factor", "1".to_owned()),

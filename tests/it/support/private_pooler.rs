@@ -1,4 +1,6 @@
 //! Runs PgBouncer for a single test. Each transaction gets whichever of a few server connections is free.
+//!
+//! PgBouncer runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
 
 use std::fs;
 
@@ -46,8 +48,11 @@ impl PrivatePooler {
         let process = Process::start(command, &dir.path().join("log"));
         let this = Self { port, _process: process, _dir: dir };
 
-        let cluster = Cluster::new(&database.relay_url_at(port));
-        wait_until("a pooler that answers", async || cluster.try_connect(role).await.ok()).await;
+        let relay_url_through_pooler = database.relay_url_at(port);
+        let cluster = Cluster::new(&relay_url_through_pooler);
+        let database_name = database.name();
+        wait_until("a pooler that answers", async || cluster.try_connect(database_name).await.ok())
+            .await;
         this
     }
 

@@ -1,6 +1,8 @@
 //! Runs a PostgreSQL server for a single test, which may configure, stop, kill, replicate or upgrade it.
 //!
 //! A [`Server`] selects the PostgreSQL version, and `settings` are names and values for `postgresql.conf`.
+//! [`PostgresFiles`] is a temporary directory whose subdirectory `data` is the data directory. Its method `as_owner` builds a command
+//! that runs in the temporary directory, as the user who owns the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -92,7 +94,8 @@ impl PrivatePostgres {
         self.clear_column_options().await;
         assert!(self.stop("fast").has_stopped);
 
-        // This runs `initdb`, because a copy of the template could have the old server's system identifier.
+        // The upgraded server needs a new system identifier, so this runs `initdb` instead of copying the cached data directory
+        // (`template`), from which the old server may have been copied too.
         // Data checksums are on by default from PostgreSQL 18, but `pg_upgrade` needs them to match the old server's.
         let is_from_older_version = self.server != server;
         let files =
@@ -102,7 +105,8 @@ impl PrivatePostgres {
         Self::start_in(files, server, &[]).await
     }
 
-    /// Clears the column options in every database, because PostgreSQL 15.20 sets one that 19rc1 refuses to restore.
+    /// Resets the per-column options (`pg_attribute.attoptions`) in every database. PostgreSQL 15.20 sets an option that 19rc1 refuses
+    /// to restore, which would make `pg_upgrade` fail.
     async fn clear_column_options(&self) {
         let cluster = self.cluster();
         let query = "SELECT datname FROM pg_database WHERE datallowconn";
@@ -211,7 +215,7 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
         files.host(),
         files.directory().display()
     );
-    // With `mmap`, a killed server leaves no segments behind.
+    // With `mmap`, dynamic shared memory is in the data directory, so a killed server leaves none of it behind in `/dev/shm`.
     text.push_str("fsync = off\nshared_buffers = 32MB\ndynamic_shared_memory_type = mmap\n");
     // From PostgreSQL 19, logical decoding works with the default `wal_level`.
     if server.major() < 19 {
@@ -231,7 +235,7 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
 }
 
 /// Returns a pristine data directory of this version, which is created on first use. New servers copy it, because
-/// that is much faster than the second that `initdb` takes.
+/// that is much faster than running `initdb`, which takes about a second.
 fn template(server: Server) -> PathBuf {
     let version = run(Command::new(server.programs().join("postgres")).arg("--version"));
     let version = version.trim().replace(|c: char| !c.is_ascii_alphanumeric(), "_");

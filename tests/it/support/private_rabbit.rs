@@ -1,4 +1,6 @@
 //! Runs a RabbitMQ node for one test at a time, which may configure, stop or kill it.
+//!
+//! The node runs as the *server account*, which is an unprivileged user if the tests run as root, so that user must own its files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +19,7 @@ use super::services::{RabbitVersion, rabbit_port_mapper};
 use crate::common::port::free_port;
 use crate::common::process::{Process, chown_to_server_account, server_command, server_directory};
 
-/// The shell script that runs a node or one of its CLI tools. The shared nodes of `dev/services` use it too.
+/// The shell script that runs a node or one of its CLI tools. It is copied into the node's directory as `run`, and reads `node.env` there.
 const SCRIPT: &str = include_str!("../../../dev/lib/rabbitmq-node");
 
 /// A node; dropping it kills it and deletes its data.
@@ -137,13 +139,15 @@ fn launch(dir: &Path) -> Process {
     Process::start(command, &dir.join("log"))
 }
 
-/// Returns a command that runs the node in a new process session, like the shared servers. Linux's autogroup scheduling
-/// divides the CPU equally among process sessions. Without its own, the node would compete with every test, relay and
-/// private server for one share, and delay the tests that are waiting to borrow it.
+/// Returns a command that runs the node so that it stays responsive while many tests run in parallel.
+///
+/// Linux's autogroup scheduling divides the CPU equally among process sessions, so `setsid` gives the node a session of its own.
+/// Otherwise the node would split one share with all tests and their processes, and delay the tests that wait to borrow it.
 fn command_for_busy_machine(script: &Path) -> Command {
     let mut command = server_command("setsid");
     command.arg(script);
-    // `setsid` forks if it leads a process group, and the node would then have another pid.
+    // `server_command` starts a new process group by default. As a group's leader, `setsid` would fork, and the node would not have
+    // the PID to which tests send signals. So the command starts in the process group of the tests instead.
     command.process_group(getpgrp().as_raw_nonzero().get());
     // Erlang synchronizes all its schedulers whenever it loads a module, which is slow on a busy machine.
     // So the node gets one scheduler of each kind, which is not bound to a CPU (`u`).

@@ -34,18 +34,18 @@ impl Process {
         let what = format!("the server of {}", log_path.display());
         wait_while_progressing(&what, async || {
             let ended = self.exit_status();
-            let (_, text) = &self.output();
+            let (_, log_text) = &self.output();
             if let Some(status) = ended {
                 self.save_log();
-                let excerpt = log::excerpt(text);
+                let excerpt = log::excerpt(log_text);
                 // The outer `Ok` ends the wait, and the inner value is this function's result.
                 return Ok(Err(format!("a server exited during startup ({status}):\n{excerpt}")));
             }
 
-            if is_ready(text).await {
+            if is_ready(log_text).await {
                 return Ok(Ok(()));
             }
-            let progress = (text.len(), self.cpu_seconds());
+            let progress = (log_text.len(), self.cpu_seconds());
             Err(progress)
         })
         .await

@@ -88,7 +88,9 @@ impl Rabbit {
 
     /// Returns the AMQP URL of the administrator.
     pub(crate) fn admin_url(&self) -> String {
-        self.node.url("guest", "guest", &self.name)
+        let user = "guest";
+        let password = "guest";
+        self.node.url(user, password, &self.name)
     }
 
     /// Lets the relay publish to the exchanges whose names match a regular expression.
@@ -126,14 +128,16 @@ impl Rabbit {
     pub(crate) fn create_layout_of(&self, kinds: [QueueKind; 3]) {
         self.create_exchange(EXCHANGE, "direct", json!({}));
         for (queue, kind) in QUEUES.into_iter().zip(kinds) {
-            // Tests make a queue full with a policy. A classic queue applies a policy's `max-length` before its
-            // `overflow`, and would drop the messages that it holds in between. So it rejects on overflow from the start.
+            // Tests fill a queue by setting a policy with `max-length` and `overflow: reject-publish`. A classic queue applies the new
+            // length first, and would drop its excess messages before the new `overflow` takes effect. It is therefore declared with
+            // `reject-publish` from the start.
             let arguments = match kind {
                 QueueKind::Classic => json!({"x-overflow": "reject-publish"}),
                 QueueKind::Quorum | QueueKind::Stream => json!({}),
             };
             self.create_queue(queue, kind, arguments);
-            self.bind(EXCHANGE, queue, queue);
+            let routing_key = queue;
+            self.bind(EXCHANGE, queue, routing_key);
         }
     }
 
@@ -192,12 +196,15 @@ impl Rabbit {
     /// Makes a quorum queue of one member lose its majority, by adding a second Raft member that is not running.
     pub(crate) fn lose_majority(&self, queue: &str) {
         let (member, other) = self.raft_member_ids(queue);
+        // `ra` is RabbitMQ's Raft library. The last argument is a timeout in milliseconds.
         self.eval(&format!("{{ok, _, _}} = ra:add_member({member}, {other}, 10000)."));
     }
 
     /// Restores the majority by starting the member that [`Self::lose_majority`] added, configured as RabbitMQ would.
     pub(crate) fn regain_majority(&self, queue: &str) {
         let (member, other) = self.raft_member_ids(queue);
+        // `rabbit_misc:r` builds the queue's internal name. The new Raft server joins the cluster that is named after the original
+        // member, and runs `rabbit_fifo`, which is the state machine of quorum queues.
         let name = format!("rabbit_misc:r(<<\"{}\">>, queue, <<\"{queue}\">>)", self.name);
         self.eval(&format!(
             "Name = {name}, {{Cluster, _}} = {member}, Uid = ra:new_uid(<<\"other\">>),

@@ -46,6 +46,7 @@ impl RabbitNode {
     /// Raises or clears the memory alarm. During the alarm, the broker sends `connection.blocked` and reads from no
     /// publisher.
     pub(crate) fn set_memory_alarm(&self, on: bool) {
+        // The watermark is the fraction of the machine's memory above which the alarm is raised. Any node exceeds the first value.
         let watermark = if on { "0.000001" } else { "0.6" };
         self.ctl(&["set_vm_memory_high_watermark", watermark]);
     }

@@ -250,8 +250,10 @@ impl RabbitReader {
             }
             let queue = cursor.queue.as_str();
             let options = BasicConsumeOptions::default();
-            let consumer =
-                channel.basic_consume(queue.into(), queue.into(), options, arguments).await?;
+            let consumer_tag = queue;
+            let consumer = channel
+                .basic_consume(queue.into(), consumer_tag.into(), options, arguments)
+                .await?;
             let inbox = Arc::clone(&self.inbox);
             consumer.set_delegate(Collector { queue: queue.to_owned(), inbox });
         }
@@ -277,12 +279,16 @@ async fn publish_end_marker(
         .with_message_id(marker_id.into())
         .with_delivery_mode(PERSISTENT_DELIVERY_MODE);
     let options = BasicPublishOptions::default();
-    let confirm = channel.basic_publish("".into(), queue.into(), options, b"", properties).await?;
+    // The default exchange delivers a message to the queue that its routing key names.
+    let default_exchange = "";
+    let confirm = channel
+        .basic_publish(default_exchange.into(), queue.into(), options, b"", properties)
+        .await?;
     Ok(confirm.await?.is_ack())
 }
 
-/// Puts the messages of one queue in the inbox. lapin calls it for each message in order, but may run the returned futures
-/// in any order, so those only acknowledge.
+/// Puts the messages of one queue in the inbox. lapin calls `on_new_delivery` in the order of the messages, but may run the returned
+/// futures in any order. The call itself therefore stores the message, and the future only acknowledges it.
 struct Collector {
     queue: String,
     inbox: Arc<Inbox>,

@@ -103,7 +103,8 @@ impl Reader {
         what: &str,
         mut done: impl FnMut(&[Record]) -> bool,
     ) -> &[Record] {
-        // The timer returns how long to wait next, and panics once the value that it is given has not changed for too long.
+        // `next_pause_for_progress` takes a measure of progress, here the number of records, and returns how long to wait next.
+        // It panics once that measure has stayed the same for too long.
         let mut timer = WaitTimer::new(what);
         while !done(&self.records) {
             let poll_timeout = timer.next_pause_for_progress(self.records.len());
@@ -191,6 +192,7 @@ impl Reader {
             }
         }
 
+        // The assignment is incomplete if there are new partitions, or if the consumer was replaced.
         if self.consumer.assignment()?.count() < self.next_offsets.len() {
             let mut list = TopicPartitionList::new();
             for ((topic, partition), next) in &self.next_offsets {

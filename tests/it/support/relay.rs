@@ -74,17 +74,17 @@ impl Relay {
     pub(crate) fn start_in_shell(line: &str) -> Self {
         let mut command = shell_command(line);
         command.stdin(Stdio::null());
-        Self::spawn(command, NO_HTTP_PORT, None)
+        Self::spawn(command, NO_HTTP_PORT, /* file */ None)
     }
 
     /// Starts a shell command line on a pseudo-terminal, which `script` provides, and types `answer` into it.
     pub(crate) fn start_on_terminal(line: &str, answer: &str) -> Self {
         // A test suite that runs in the background ignores SIGINT, and its children inherit that.
-        // `--default-signal` undoes it. It is an option of `env`, through which `shell_command` runs the line.
+        // `shell_command` puts `env` in front of this line, and the `env` option `--default-signal` restores the handling of SIGINT.
         let mut command =
             shell_command(&format!("--default-signal=INT script -qec '{line}' /dev/null"));
         command.stdin(Stdio::piped());
-        let mut this = Self::spawn(command, NO_HTTP_PORT, None);
+        let mut this = Self::spawn(command, NO_HTTP_PORT, /* file */ None);
         this.process.write(answer);
         this
     }
@@ -133,7 +133,8 @@ impl Relay {
     /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration `settings`.
     /// Asserts that it succeeds, and returns its standard output followed by its standard error.
     pub(crate) fn run_command_line(settings: &Settings, line: &str) -> String {
-        // The program's name and a leading `-c FILE` are replaced by those of `settings`.
+        // The line has the form `pgoutbox COMMAND [-c FILE] ARGUMENTS`. The program's name and `-c FILE` are left out, because
+        // `settings` determines the executable and the file.
         let words = line.split_whitespace().skip(1).collect::<Vec<_>>();
         let (command, arguments) = words.split_first().expect("a command");
         let arguments =
@@ -253,6 +254,7 @@ impl Relay {
     /// of them and the kernel can reclaim them.
     pub(crate) fn peak_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
+        // A line looks like `VmHWM: 1234 kB`. `VmHWM` is the peak resident size, and `RssFile` the current size of file-backed pages.
         let bytes = |name: &str| {
             let line = status.lines().find(|line| line.starts_with(name)).unwrap();
             line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
@@ -358,7 +360,7 @@ fn combined_output(output: &Output) -> String {
 /// A temporary configuration file, with the program and the environment variables of the commands that use it.
 struct ConfigFile {
     _dir: TempDir,
-    /// The paths of the program and the file. Its `configure` writes the file.
+    /// The paths of the executable and of the configuration file. `Binary::configure` writes that file.
     binary: Binary,
     environment: Vec<(&'static str, &'static str)>,
 }
@@ -369,11 +371,13 @@ impl ConfigFile {
         let binary =
             Binary { program: settings.program.clone(), config: dir.path().join("relay.yaml") };
         binary.configure(&settings.text());
-        let fault = settings.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault));
+        let sabotage = settings.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault));
+        // This variable limits the relay's backoff between retries, so that a test does not have to wait as long.
         let max_wait = settings.has_short_waits.then_some(("PGOUTBOX_MAX_WAIT_MS", "3000"));
-        Self { _dir: dir, binary, environment: fault.into_iter().chain(max_wait).collect() }
+        Self { _dir: dir, binary, environment: sabotage.into_iter().chain(max_wait).collect() }
     }
 
+    /// Builds `pgoutbox COMMAND -c FILE`, where `command` may consist of several words.
     fn command(&self, command: &str) -> Command {
         let mut process = self.binary.command(&command.split(' ').collect::<Vec<_>>());
         process.envs(self.environment.iter().copied());

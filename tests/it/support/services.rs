@@ -1,7 +1,7 @@
 //! Locates the servers that all tests share, and the programs with which a test starts servers of its own.
 //!
 //! The script `dev/services` installs them, and `dev/services env` prints the environment variables that are read here.
-//! `address(service, variable)` returns one of those that exist only while that service runs.
+//! The variables with a server's address are set only while that server runs, and are read with `address(service, variable)`.
 
 use std::env;
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ pub(crate) enum Server {
 impl Server {
     pub(crate) const BOTH: [Self; 2] = [Self::Oldest, Self::Newest];
 
-    /// The major version. The newest server is the distribution's if `dev/services` could not download the pinned one.
+    /// Returns the major version. That of `Newest` varies, because `dev/services` falls back to the Linux distribution's PostgreSQL if it
+    /// cannot download the intended release.
     pub(crate) fn major(self) -> u8 {
         match self {
             Self::Oldest => 15,
@@ -73,6 +74,7 @@ impl RabbitVersion {
             port: self.port("URL"),
             tls_port: self.port("TLS_URL"),
             management: Management::new(self.port("MANAGEMENT_URL")),
+            // The variable holds the path of the wrapper script that runs CLI tools against this node.
             script: address("rabbitmq", &self.variable_name("NODE")).into(),
             is_private: false,
         }

@@ -28,7 +28,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Configures a relay from `public.outbox` to Kafka, with one topic per aggregate type, named by [`Topics::name`].
+    /// Configures a relay from `public.outbox` to Kafka, with one topic per aggregate type, under the test's topic prefix.
     /// It logs in as the database's relay role, which owns nothing. The slot and publication have the database's name.
     pub(crate) fn new(database: &Database, topics: &Topics) -> Self {
         let brokers: Vec<&str> = topics.brokers().split(',').collect();
@@ -46,7 +46,8 @@ impl Settings {
         }))
     }
 
-    /// Like [`Self::new`], but delivers to the RabbitMQ exchange and queues of [`Rabbit::create_layout`].
+    /// Like [`Self::new`], but delivers to RabbitMQ, with the aggregate type as the routing key. [`Rabbit::create_layout`] creates the
+    /// exchange and a queue for each type.
     pub(crate) fn rabbit(database: &Database, rabbit: &Rabbit) -> Self {
         Self::from(json!({
             "name": "orders",
@@ -125,7 +126,7 @@ impl Settings {
         self
     }
 
-    /// Each Kafka sink retires its topics every second, unless they have events in flight.
+    /// Makes each Kafka sink retire (forget) its topics every second, as if they had long been idle, unless they have events in flight.
     pub(crate) fn with_eager_topic_retirement(mut self) -> Self {
         self.environment.push(("PGOUTBOX_RETIRE_TOPICS", "1".to_owned()));
         self
@@ -146,8 +147,8 @@ impl Settings {
 
     /// Configures a set of `count` shards, with a free HTTP port for each. A count of 1 gives an ordinary relay.
     #[must_use]
-    // `free_ports` returns the first of `count` consecutive ports.
     pub(crate) fn with_shards(self, count: u16) -> Self {
+        // Each shard listens on the configured port plus its index. `free_ports` returns the first of `count` consecutive ports.
         let this = self.with("http.listen", format!("127.0.0.1:{}", free_ports(count)));
         if count == 1 { this } else { this.with("source.postgres.shard.of", count) }
     }
@@ -174,6 +175,7 @@ impl Settings {
 
 impl From<Value> for Settings {
     fn from(file: Value) -> Self {
+        // `TEST_BIN` lets the tests run another build, such as one for a different CPU architecture.
         let program = env::var_os("TEST_BIN").unwrap_or(env!("CARGO_BIN_EXE_pgoutbox").into());
         Self {
             file,

@@ -74,7 +74,7 @@ impl TokenServer {
         self.signer.issued_count.load(Ordering::SeqCst)
     }
 
-    /// A token for `audience` that outlives the test, since nothing renews it.
+    /// Signs a token for `audience` without an HTTP request. It is valid for an hour, so that a test never has to renew it.
     pub(crate) fn token(&self, audience: &str) -> String {
         self.signer.token(audience, Duration::from_secs(3600))
     }
@@ -121,6 +121,7 @@ async fn serve_token_request(mut stream: TcpStream, signer: &Signer) -> std::io:
     };
 
     let body = body.to_string();
+    // `So` is an arbitrary reason phrase, which clients ignore.
     let head = format!(
         "HTTP/1.1 {status} So\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()

@@ -77,7 +77,7 @@ impl Topics {
         let admin = self.admin();
         let results = admin.create_topics([&topic], &admin_options()).await.unwrap();
         for result in results {
-            // The shared broker creates topics at their first use, which may have been just now.
+            // The broker that all tests share creates a topic on its first use, so a running client may have caused that already.
             let already_exists = matches!(&result, Err((_, RDKafkaErrorCode::TopicAlreadyExists)));
             assert!(already_exists || result.is_ok(), "{result:?}");
         }

@@ -16,8 +16,8 @@ use super::is_soak;
 const PROBE_INTERVAL_BOUNDS: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(200));
 
-/// A probe that runs a command costs far more CPU than a request. The pause after a probe is at least as long as the probe
-/// was, up to this limit.
+/// The pause after a probe is at least as long as the probe took, up to this limit. That keeps an expensive probe, such as one that
+/// runs a command, from occupying a CPU continuously.
 const MAX_PAUSE_AFTER_SLOW_PROBE: Duration = Duration::from_secs(1);
 
 /// A wait fails once its pauses add up to this long without progress. The probes' own time is not counted, so a slow
@@ -141,6 +141,7 @@ impl<'a, S: PartialEq + Debug> WaitTimer<'a, S> {
 /// ever reaching its goal.
 fn is_run_too_long() -> bool {
     static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    // A soak run (`make test-soak`) takes longer, because it uses larger workloads and more server versions.
     let hours = if is_soak() { 12 } else { 2 };
     BEGIN.elapsed() > Duration::from_secs(hours * 60 * 60)
 }

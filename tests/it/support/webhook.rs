@@ -93,6 +93,7 @@ async fn serve_request(stream: TcpStream, shared: &Shared) -> std::io::Result<()
     shared.requests.lock().unwrap().push(Request { head, body });
 
     let code = shared.response_status.load(Ordering::SeqCst);
+    // `So` is an arbitrary reason phrase, which clients ignore.
     let answer = format!("HTTP/1.1 {code} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     stream.get_mut().write_all(answer.as_bytes()).await
 }

@@ -220,7 +220,8 @@ pub(super) fn authenticate_response(request: &[u8], error: Option<&str>) -> Vec<
     response
 }
 
-/// Starts a response with the correlation ID of its request, where it follows the API key and version of 2 bytes each.
+/// Returns a response header, which is the request's correlation ID. In the request, those 4 bytes follow the API key and the
+/// version, which take 2 bytes each.
 fn response_header(request: &[u8]) -> Vec<u8> {
     request[4..8].to_vec()
 }
