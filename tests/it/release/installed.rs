@@ -21,6 +21,7 @@ async fn assert_prints_an_event(program: Command, database: &Database) {
     let mut process = Process::start(program, &dir.path().join("log"));
     let insert_and_check_log = async |log: &str| {
         database.insert("order", /* key */ "a", /* event number */ 1).await;
+        // The relay prints an event as a JSON object whose first member is `id`.
         log.lines().any(|line| line.starts_with("{\"id\":"))
     };
     process.wait_ready(insert_and_check_log).await;
@@ -30,6 +31,8 @@ async fn assert_prints_an_event(program: Command, database: &Database) {
 async fn set_up_outbox() -> (Database, Settings) {
     let database = Database::create(Server::Newest, "installed").await;
     database.create_outbox().await;
+    // `Settings::bare` configures no sink, so the relay prints to standard output. It logs in as the administrator, so that it
+    // can create its own publication and slot.
     let settings = Settings::bare(&database)
         .with("source.postgres.url", database.admin_url())
         .with("source.postgres.publication", database.name());

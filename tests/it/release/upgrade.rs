@@ -1,7 +1,7 @@
 //! Tests the upgrade to the current binary from each released commit in `tests/upgrade/releases.txt`.
 //!
-//! `live` runs the released binaries (`make test-upgrade`). `stored` needs neither them nor git history: it starts
-//! from the schema and state that they wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
+//! The module `live` runs the released binaries (`make test-upgrade`). The module `stored` needs neither those binaries nor
+//! git history. It starts from the schema and state that each release wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
 
 mod release;
 mod unfinished_work;

@@ -2,6 +2,10 @@
 //!
 //! `database.insert` takes an aggregate type, a key and a number `N`, and writes the payload `{"n": N}`. `wait_parked` waits
 //! until exactly the events with the given numbers are parked. `register` adds a schema to a subject, and returns its ID.
+//!
+//! `with_short_waits` shortens the relay's backoff and its delay before parking. `check` and `verify` run the commands of
+//! those names, and `findings` and `expect_finding_and_get_fix` select the findings of `check` by severity. `pgoutbox wait`
+//! returns once the committed events are processed.
 
 use serde_json::{Value, json};
 
@@ -24,6 +28,7 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
 
     let database = Database::create(server, "avro").await;
     database.create_outbox().await;
+    // The empty `value` selects the default subject, which is the topic's name followed by `-value`.
     let avro = json!({"registry": PrivateRegistry::url(registry.port()), "key": {"subject": "key", "version": 1}, "value": {}});
     let settings = Settings::new(&database, &topics)
         .with("routes.0.avro", avro)
@@ -42,7 +47,7 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
         decoded
     );
 
-    // A missing subject is not the event's fault, so `refused: drop` does not apply.
+    // The payment's subject is not registered yet. That is not the event's fault, so it is parked in spite of `refused: drop`.
     let _relay = Relay::streaming(&settings).await;
     database.insert("payment", "k", 2).await;
     database.wait_parked([2]).await;
@@ -56,9 +61,10 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     let framed = |id: u32, data: &[u8]| Some([&[0], &id.to_be_bytes()[..], data].concat());
     // The key is a string of length 1.
     assert_eq!(records[0].key, framed(key_id, b"\x02k"));
-    // The order is `n` = 1, union branch 1, and 250 hundredths.
+    // The first 2 encodes `n` = 1. The second selects union branch 1, a non-null total. The last four bytes are 2.50 in
+    // hundredths.
     assert_eq!(records[0].value, framed(value_id, &[2, 2, 0, 0, 0, 250]));
-    // The payment is union branch 1, and a string of length 8.
+    // `\x02` selects union branch 1, the string. `\x10` encodes its length, 8.
     assert_eq!(records[1].value, framed(string_id, b"\x02\x10{\"n\": 2}"));
 
     database.wait_parked([]).await;

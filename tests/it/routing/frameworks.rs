@@ -1,5 +1,8 @@
 //! Tests the relay on the outbox tables of other frameworks. A *mapping* is the `tables` and `routes` configuration for
 //! such a table. Each is tested as `docs/frameworks.md` documents it, and as `init --example` guesses it.
+//!
+//! A `Case` has the SQL that creates one framework's tables and writes an event, and the record that must result. Its
+//! `guessed_key` is the key that the record has with the mapping of `init --example`.
 
 mod cases;
 
@@ -120,7 +123,7 @@ async fn relay_rows(database: &Database, yaml: &str, rows: &str) -> Vec<Record> 
     }
 
     let tables = file["source"]["postgres"]["tables"].take();
-    // A mapping must not make the relay update or delete the rows of a table that the framework owns.
+    // The framework owns the table, so a mapping must not make the relay update its rows (`mark`) or delete them (`retention`).
     assert!(tables[0].get("mark").is_none() && tables[0].get("retention").is_none(), "{yaml}");
     let settings = Settings::new(database, &topics)
         .with("source.postgres.tables", tables)

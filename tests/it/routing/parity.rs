@@ -66,7 +66,8 @@ async fn verify_finds_exactly_the_listed_differences() {
     };
     let outcomes = fixture.run_cases(&cases, verify).await;
 
-    // `verify --migration` has run in place of a relay, so an outcome's failure describes a wrong report.
+    // `check_reports` ran no relay. It wrote Debezium's records to Kafka, and had `verify --migration` compare them with the
+    // rows. An outcome has a failure if that command's report disagrees with the case's list of differences.
     let mut failures = Vec::new();
     for (case, outcome) in cases.iter().zip(outcomes) {
         if let Some(failure) = outcome.failure {

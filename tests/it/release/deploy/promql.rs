@@ -104,6 +104,7 @@ fn rate_problems(expression: &str, families: &[Family]) -> Vec<String> {
         RATE_CALL.captures_iter(expression).map(|it| it[1].to_owned()).collect();
     let mut problems = Vec::new();
     for sample in METRIC.find_iter(expression).map(|it| it.as_str()) {
+        // An unknown metric counts as a gauge here, because `find_problems` already reports its name.
         let is_gauge = family_of(sample, families).is_none_or(|family| family.kind == "gauge");
         let needs_rate = !is_gauge;
         let has_rate = rate_arguments.contains(sample);

@@ -33,7 +33,8 @@ fn promtool_accepts_the_rules_and_their_tests_pass() {
     let directory = repo_path("deploy/prometheus");
     promtool(&["check", "rules", "pgoutbox.rules.yml"], &directory);
 
-    // promtool evaluates every rule at every step, so each case gets only the rules that it asserts on.
+    // promtool evaluates every rule at every time step, which is slow. Each test case is therefore copied to its own file, with
+    // a rule file that has only the rules that the case asserts on.
     let scratch = TempDir::new().unwrap();
     let all_rules = read_yaml(RULES_FILE);
     let tests = read_yaml(RULE_TESTS_FILE);
@@ -105,7 +106,8 @@ fn rules_refer_only_to_existing_metrics_and_labels() {
 #[test]
 fn the_prometheus_rules_match_the_built_in_rules() {
     let rules = prometheus_rules();
-    let defaults = AlertRule::defaults("docs/runbooks");
+    let runbook_folder = "docs/runbooks";
+    let defaults = AlertRule::defaults(runbook_folder);
     for name in rules.keys() {
         let is_known = defaults.iter().any(|rule| rule.name == *name);
         assert!(is_known, "`{name}` is no rule of the relay");
@@ -124,7 +126,8 @@ fn the_prometheus_rules_match_the_built_in_rules() {
 /// Returns the `for` duration that the Prometheus counterpart of the built-in `rule` must have.
 fn expected_for_duration(rule: &AlertRule) -> String {
     let seconds = match rule.metric {
-        // The expression's `increase(…[2m])` already spans 120 s of the threshold, so `for` covers only the rest.
+        // The built-in rule fires after `threshold` seconds without a delivery. The Prometheus expression, `increase(…[2m]) == 0`,
+        // becomes true after the first 120 of those seconds, so `for` must add only the rest.
         AlertMetric::SecondsSinceDelivery => rule.threshold - 120.0,
         _ => rule.fire_after.as_secs_f64(),
     };
@@ -163,7 +166,8 @@ fn expected_condition(rule: &AlertRule) -> String {
         AlertMetric::IncompleteKeys => "pgoutbox_incomplete_keys > 0".to_owned(),
         AlertMetric::UnreadBuckets => "pgoutbox_unread_buckets > 0".to_owned(),
         AlertMetric::ScheduleErrors => "pgoutbox_schedule_errors > 0".to_owned(),
-        // The remaining rules with these bounds are on Boolean gauges, which the expression tests for equality.
+        // Any other rule with "above 0" or "below 1" watches a gauge that is either 0 or 1. Its Prometheus expression tests that
+        // gauge for equality.
         _ if sign == '>' && *threshold == 0.0 => "== 1".to_owned(),
         _ if sign == '<' && *threshold == 1.0 => "== 0".to_owned(),
         _ => format!("{sign} {threshold}"),

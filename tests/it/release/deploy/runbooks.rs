@@ -31,7 +31,8 @@ fn page_names() -> BTreeSet<String> {
     names.map(|name| name.strip_suffix(".md").expect("a page").to_owned()).collect()
 }
 
-/// Returns the name of the page that the runbook URL of `rule` links to.
+/// Returns the name of the page that the runbook URL of `rule` links to. `AlertRule::defaults(FOLDER)` gives each built-in
+/// rule a URL of the form `FOLDER/NAME.md`.
 fn page_of(rule: &AlertRule) -> String {
     let page = rule.runbook_url.as_ref().unwrap().strip_prefix(FOLDER);
     let page = page.and_then(|page| page.strip_prefix('/')?.strip_suffix(".md"));

@@ -33,6 +33,7 @@ fn run_until_failure(settings: &Settings) -> (i32, String) {
 async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not() {
     let database = Database::create(Server::Newest, "units").await;
     database.create_outbox().await;
+    // These settings have only the database URL and an HTTP port.
     let settings = Settings::bare(&database);
 
     // `sorce` is a deliberately misspelled key.
@@ -40,7 +41,7 @@ async fn a_wrong_configuration_stops_the_service_and_a_wrong_password_does_not()
     assert!(!systemd_restarts_after(code), "{code}");
     assert!(last_error.contains("`sorce`"), "{last_error}");
 
-    // The correct password is `relay`.
+    // Replace the password in the URL, which is `relay`, with a wrong one.
     let url = database.relay_url().replace(":relay@", ":wrong@");
     let (code, last_error) = run_until_failure(&settings.with("source.postgres.url", url));
     assert!(systemd_restarts_after(code), "{code}");

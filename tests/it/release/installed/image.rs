@@ -110,7 +110,9 @@ async fn the_image_loads_as_oci_and_docker_archive_and_prints_an_event() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-dist"]
 async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
-    let certificates = Certificates::new("the company's", "127.0.0.1");
+    let ca_name = "the company's";
+    let broker_host = "127.0.0.1";
+    let certificates = Certificates::new(ca_name, broker_host);
     let tls = Some((&certificates).into());
     let kafka = PrivateKafka::start(&KafkaOptions { tls, ..KafkaOptions::default() }).await;
     let database = Database::create(Server::Newest, "trusted").await;
@@ -135,6 +137,7 @@ async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
     assert_eq!(code_without_ca, Some(1), "a stranger is trusted");
 
     for bundle in CA_BUNDLE_PATHS {
+        // Remove the earlier bundles, so that only the current path can supply the CA. `check` writes its configuration again.
         fs::remove_dir_all(image.root().join("etc")).unwrap();
         image.write(bundle, &fs::read_to_string(certificates.ca_certificate()).unwrap());
         let (code, lines) = check();

@@ -28,6 +28,7 @@ impl Machine {
         let dir = TempDir::new().unwrap();
         let mut command = Command::new("unshare");
         command.args(["--pid", "--mount", "--cgroup", "--uts", "--fork", "--kill-child"]);
+        // The script takes the release's root file system and the package. It installs the package there, and then becomes systemd.
         command.arg("tests/it/release/installed/boot.sh");
         command.arg(Path::new(&env::var("DEBIAN_MACHINES").expect("make test-dist")).join(release));
         command.arg(dist_artifact(".deb"));
@@ -36,6 +37,7 @@ impl Machine {
         let mut systemd_pid = None;
         let unshare_pid = unshare.pid();
         unshare
+            // systemd has finished starting when it reports `running`, or `degraded` if some unit has failed.
             .wait_ready(async |_| {
                 systemd_pid = children_of(unshare_pid).first().copied();
                 let Some(pid) = systemd_pid else { return false };

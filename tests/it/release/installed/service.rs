@@ -1,5 +1,9 @@
 //! Tests the installed service under a real systemd. The service waits for an unavailable database or a missing topic,
 //! resumes without a command once an operator has fixed the cause, and stays stopped only while its configuration is invalid.
+//!
+//! The relay sends each aggregate type to the topic of that name. `database.insert(aggregate_type, aggregate_id, N)` commits
+//! an event with the payload `{"n": N}`. `topics.create` takes a name, a partition count, a replication factor and topic
+//! settings. `machine.write` writes a file below `/etc/pgoutbox`.
 
 use std::time::Duration;
 
@@ -56,16 +60,18 @@ async fn the_service_waits_for_an_unavailable_database_and_a_missing_topic() {
         // This commits event number 1 of the order `a`.
         fixture.database.insert("order", "a", 1).await;
         fixture.database.disconnect().await;
+        // Stop PostgreSQL in its `fast` shutdown mode.
         assert!(fixture.server.stop("fast").has_stopped);
 
         // Start the service while PostgreSQL is down, and let it retry for the length of the outage.
         let outage_start = Instant::now();
         fixture.machine.systemctl("start pgoutbox");
         fixture.machine.wait_for_log("cannot stream; retrying").await;
+        // The outage lasts 3 s, or 300 s in a soak run, which is the long variant of the test suite.
         let outage = small_unless_soak(Duration::from_secs(3), Duration::from_secs(300));
         wait_while_progressing("the end of the outage", async || {
             let elapsed = outage_start.elapsed();
-            // `Err` reports progress, which keeps the wait from timing out.
+            // The wait ends on `Ok`. It times out only if the value in `Err` stops changing, which the elapsed time never does.
             if elapsed > outage { Ok(()) } else { Err(elapsed) }
         })
         .await;
@@ -135,6 +141,7 @@ async fn a_wrong_configuration_stops_the_service_until_it_is_saved_without_the_m
         assert!(last.contains("`sorce`"), "{log}");
         assert_eq!(fixture.machine.exit_errors().len(), 1, "{log}");
 
+        // The unit `pgoutbox.path` watches the file, and starts the service when the correction is saved.
         fixture.machine.write_config(&fixture.settings);
         fixture.insert_and_wait_for_delivery(1).await;
 

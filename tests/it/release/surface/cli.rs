@@ -13,7 +13,9 @@ fn commands_and_flags_match_the_list() {
     for entry in missing_from_help {
         let is_variable = entry.contains('$');
         let is_accepted_with = |value| run_help(&format!("{entry} {value}")).status.success();
-        if !is_variable && (is_accepted_with("") || is_accepted_with("1")) {
+        let no_value = "";
+        let arbitrary_value = "1";
+        if !is_variable && (is_accepted_with(no_value) || is_accepted_with(arbitrary_value)) {
             observed.insert(entry);
         }
     }
@@ -23,6 +25,8 @@ fn commands_and_flags_match_the_list() {
 /// Returns the entries that `--help` shows for `command` and, recursively, for its subcommands.
 fn entries_in_help(command: &str) -> Entries {
     let text = String::from_utf8(run_help(command).stdout).unwrap();
+    // clap prints an option as `-c, --config <FILE> … [env: NAME=]`, indented by two spaces, with four more spaces in place of a
+    // missing short flag. `regex_captures` returns the first capture group of each match.
     let long_flags = regex_captures(r"(?m)^  (?:-\w, |    )(--[\w-]+)", &text);
     let short_flags = regex_captures(r"(?m)^  (-\w)\b", &text);
     let variables =

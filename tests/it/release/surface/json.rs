@@ -1,5 +1,9 @@
 //! Tests that no JSON field disappears after a release. It collects the fields of HTTP responses, webhook requests,
 //! `--json` output and records on standard output, and compares them with `tests/surface/json.txt`.
+//!
+//! Many fields appear only in a certain state of the relay, so the scenarios bring about one such state after another.
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number. `wait_parked` and `event_id` identify
+//! events by that number.
 
 use serde_json::{Deserializer, Value, json};
 use tokio::task::block_in_place;
@@ -24,16 +28,18 @@ async fn json_fields_match_the_list() {
     let mut fields = ObservedFields::default();
     observe_kafka_relay(&mut fields).await;
     observe_stdout_relay(&mut fields).await;
-    let unconditional = &fields.0 - &read_list(CONDITIONAL_FIELDS_FILE);
+    let ObservedFields(observed) = fields;
+    let unconditional = &observed - &read_list(CONDITIONAL_FIELDS_FILE);
     assert_matches_list("json.txt", &unconditional);
 }
 
 /// A conditional field cannot be observed reliably, so this searches the source code for a serialized field of its name.
 #[test]
 fn conditional_fields_are_still_declared() {
+    // Capture the definition of each type that derives `Serialize`, from the line after the attribute to the closing brace.
     let serialized_types =
         regex_captures(r"(?s)Serialize[^\n]*\)\]\n(.*?)\n\}", &read_source_code(&["src"]));
-    // An enum variant that holds a string is also serialized as a field.
+    // Capture the name in each `field: Type`, and in each `Variant(String)`, which serde also writes as a JSON field.
     let declared = regex_captures(r"(\w+)(?:: |\(String\))", &String::from_iter(serialized_types));
     // Ignore case and underscores, because serde converts the names of variants.
     let normalize = |name: &str| name.replace('_', "").to_lowercase();
@@ -47,7 +53,7 @@ fn conditional_fields_are_still_declared() {
     assert_matches_list(CONDITIONAL_FIELDS_FILE, &observed);
 }
 
-/// Takes a relay through parking, a reconnect, a standby, a halt and a publication gap.
+/// Takes a relay through parking, a reconnect, a standby, a halt and the removal of its table from the publication.
 async fn observe_kafka_relay(fields: &mut ObservedFields) {
     let database = create_outbox_database().await;
     let sql = database.sql();
@@ -64,7 +70,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
         .with("alerts.rules", json!([{"parked_events": {"above": 0, "for": "0s"}}]));
     Relay::init(&settings, &database.admin_url());
     sql.run(&format!("GRANT pg_monitor TO {name}; GRANT DELETE ON outbox TO {name}")).await;
-    // A second slot gives `/monitor/other_slots` an entry.
+    // Create a second slot, which the relay does not use, so that `/monitor/other_slots` has an entry.
     database.create_witness_slot().await;
     fields.add_command_output(&settings, "check", &[]);
 
@@ -81,6 +87,7 @@ async fn observe_kafka_relay(fields: &mut ObservedFields) {
     let mut relay = Relay::streaming(&settings).await;
     database.wait_parked([2]).await;
     Reader::new(&topics).read_count(1);
+    // Wait for each optional part of `/status`. An *obstacle* is a cause for which events are parked.
     for pointer in [
         "/parked/obstacles/0",
         "/alerts/0",
@@ -134,6 +141,8 @@ async fn observe_stdout_relay(fields: &mut ObservedFields) {
     let database = create_outbox_database().await;
     let sql = database.sql();
     sql.run(r"ALTER TABLE outbox ADD bytes bytea DEFAULT '\xff', ADD part int DEFAULT 0").await;
+    // The payload column `bytes` is not valid UTF-8. The first route replaces it with text, which gives the default fields. The
+    // second produces a binary key and payload and an explicit partition, which need the optional fields.
     let routes = json!([
         {"match": {"aggregate_type": "text"}, "value": {"n": "${part}"}},
         {"key": "${bytes}", "partition": "part", "timestamp": "broker"},

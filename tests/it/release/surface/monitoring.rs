@@ -9,7 +9,7 @@ use crate::support::{Relay, Settings};
 
 #[test]
 fn metrics_match_the_list() {
-    // Every sample has the `relay` label, so the list omits it.
+    // This is the text of `/metrics` before a relay starts. Every sample must have the `relay` label, so `metrics.txt` omits it.
     let scrape = metrics_at_start();
     assert!(
         scrape.lines().all(|line| line.starts_with('#') || line.contains("relay=\"")),
@@ -27,6 +27,7 @@ fn metrics_match_the_list() {
 
 #[test]
 fn alerts_match_the_list() {
+    // The built-in rules depend on the source, so list them for both kinds. The connection settings are placeholders.
     let cassandra = json!({"contact_points": "a", "keyspace": "k", "group": "g", "topics": "t", "partitions": 1});
     let sources = [
         json!({"postgres": {"url": "postgres://relay@127.0.0.1/unused"}}),

@@ -3,6 +3,9 @@
 //! The *seed* is the events that the release processes before the upgrade. It has three aggregate types: orders are only
 //! delivered, shipments are also resent, and payments are parked because their topic rejects them. A `History` is the
 //! set of committed events that a test expects in Kafka.
+//!
+//! The seed's events have the event type `seeded`. A `Workload` writes further random transactions, and returns their
+//! history. A relay stores the progress of its resend as JSON in the column `resend` of `pgoutbox.relay`.
 
 use std::collections::BTreeSet;
 
@@ -143,14 +146,16 @@ impl Deployment {
         run_successfully(&self.current_settings, "init", &["--url", &self.database.admin_url()]);
     }
 
-    /// Returns a workload of orders and payments. Some of its events have the same keys as the parked ones.
+    /// Returns a workload of orders and payments, with 1 to 4 rows per transaction. Some of its events have the same keys as the
+    /// parked payments of the seed.
     pub(super) fn workload(transactions: usize) -> Workload {
         Workload { transactions, types: &["order", "payment"], rows: 1..=4, ..Workload::default() }
     }
 
     /// Returns the history of the seed, numbered so that its events precede those of any workload.
     pub(super) async fn seed_history(&self) -> History {
-        // The last column numbers each key's events up to 0, because a workload's numbers are positive.
+        // The last column is `Event::n`, an event's position within its key. A workload uses positive positions, so the seeded
+        // events of each key get …, -2, -1, 0.
         let query = "SELECT id, aggregate_type, aggregate_id, type, payload,
                        1 - row_number() OVER (PARTITION BY aggregate_type, aggregate_id ORDER BY id DESC)
                      FROM outbox WHERE type = 'seeded'";
@@ -194,7 +199,8 @@ impl Deployment {
         );
         // Restoring the topic's default settings removes its size limit.
         self.topics.configure("payment", &[]).await;
-        // The relay's own retry may come first, and then the command finds no events.
+        // The result of `pgoutbox parked retry` is ignored, because the relay's automatic retry may already have delivered the
+        // events.
         run_parked(&self.current_settings, &["retry", "--all"]);
         self.wait_until_true("SELECT count(*) = 0 FROM pgoutbox.parked").await;
         self.wait_until_true("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay WHERE slot = current_database()").await;
@@ -220,7 +226,8 @@ impl Deployment {
         self.assert_records(history, records);
     }
 
-    /// Compares `history` with those `records` that no resend produced. Each key must end on its newest event.
+    /// Asserts that the `records` that no resend produced are the events of `history`, in order. The last record of each key must
+    /// be its newest event. `judge_topics` makes the comparison, and returns a report of the violations.
     fn assert_records(&self, history: &History, mut records: Vec<Record>) {
         records.retain(|record| !is_resent(record));
         let report = judge_topics(history, &records, &self.topics);

@@ -25,7 +25,7 @@ use regex::{Captures, NoExpand, Regex};
 use uuid::Uuid;
 
 use super::deployment::Deployment;
-use super::release::Mode;
+use super::release::{Mode, Release};
 use crate::support::{Database, Server, run_to_end};
 
 const HEADER: &str = "-- Recorded by `dev/test-upgrade record`; do not edit. tests/it/release/upgrade/fixture.rs explains the placeholders.\n";
@@ -37,7 +37,8 @@ const RESENT_SEPARATOR: &str = "\n-- Already resent: ";
 /// The SQL expression that [`Deployment::seed_sql`] uses for `created_at`.
 const SEEDED_AT: &str = "now() - interval '2 days'";
 
-/// No real LSN is below this. A smaller position is a polling relay's counter, which is the same on every server.
+/// PostgreSQL's WAL starts after the first 16 MiB, so no real LSN is smaller. A smaller position is the counter that a
+/// polling relay uses in place of an LSN, which is the same on every server.
 const FIRST_LSN: u64 = 1 << 24;
 
 /// Writes the fixture file for the deployment's release and mode.
@@ -133,12 +134,14 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         state.replace_range(range, if sees_seed { "${after_seed}" } else { "${before_seed}" });
     }
 
-    // Replace the transaction ID of each stored `horizon`, depending on whether it is later than the seed's.
+    // A stored `horizon` has a transaction ID that separates older rows from newer ones. Only its order relative to the seed's
+    // transaction matters, so it becomes `${before_seed_xid}` or `${after_seed_xid}`.
     let seed_xid = database.sql().value("SELECT xid FROM outbox LIMIT 1").await.unwrap();
     let horizon_placeholder = |found: &Captures<'_>| {
         let is_after = found[2].parse::<u64>().unwrap() > seed_xid.parse().unwrap();
         format!("{}${{{}_seed_xid}}", &found[1], if is_after { "after" } else { "before" })
     };
+    // Group 1 is `"horizon": ` or `"horizon": {"xid": `, and group 2 is the ID. JSON from a text column has escaped quotes.
     state = regex(r#"("horizon\\?": ?(?:\{\s*"xid": )?)(\d+)"#)
         .replace_all(&state, horizon_placeholder)
         .into_owned();
@@ -162,7 +165,7 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
     };
     state = regex(r"\b(\d{4}-\d\d-\d\d)([T ])").replace_all(&state, date_placeholder).into_owned();
 
-    // The polling lease names the recording machine and its boot ID, so replace them with fixed values.
+    // A polling relay stores which process owns the outbox, with its host name and boot ID. Replace those with fixed values.
     let other_machine = format!(" on example, process {}", Uuid::nil());
     state = regex(r" on \S+, process [0-9a-f-]+").replace_all(&state, other_machine).into_owned();
     // A resend stores hashes of the routes, which depend on this run's addresses. Remove them, so that the resumed resend
@@ -213,7 +216,7 @@ async fn base_lsn(database: &Database) -> u64 {
 }
 
 fn fixture_path(deployment: &Deployment) -> String {
-    let commit = deployment.release.0;
+    let Release(commit) = deployment.release;
     let mode = deployment.mode.name();
     format!("{}/tests/upgrade/{commit}-{mode}.sql", env!("CARGO_MANIFEST_DIR"))
 }

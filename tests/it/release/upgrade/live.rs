@@ -3,6 +3,9 @@
 //!
 //! A [`Deployment`] has the database and topics on which the released and the current binary take turns. Its *seed* is a
 //! fixed set of initial events, including shipments for a resend. `Deployment::workload` takes a number of transactions.
+//!
+//! The seed also has payments, which Kafka rejects and the relay parks. `drain_parked_and_resend` makes Kafka accept them,
+//! and waits for them and for the end of the resend. `migrate` runs the current binary's `init`.
 
 /// Defines one test for each scenario function and source mode.
 ///
@@ -98,6 +101,7 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let relay = deployment.start_current().await;
     deployment.drain_parked_and_resend().await;
     history.merge(load.stop().await);
+    // Every event must have arrived in order. The rollback may cause a backfill, so duplicates may differ in their timestamps.
     deployment.assert_delivered_with_backfill(&history);
     if release.parks_and_resends() {
         assert_eq!(deployment.resent_shipments().await.len(), SEEDED_SHIPMENTS);

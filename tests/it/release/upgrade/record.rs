@@ -1,5 +1,7 @@
 //! Records the upgrade fixtures in `tests/upgrade`. It runs each released binary, stops it with work unfinished, and
 //! saves its schema and state, from which the tests in `stored` upgrade.
+//!
+//! A `Deployment` is the database, topics and configuration on which one release runs.
 
 use super::deployment::Deployment;
 use super::fixture;
@@ -15,11 +17,12 @@ async fn fixtures_are_recorded() {
 
 async fn record(mode: Mode) {
     for release in Release::all_supporting(mode) {
-        // Every supported server can load a dump of the oldest.
+        // Record on the oldest PostgreSQL version, because every supported version can load its dump.
         let deployment = Deployment::new(Server::Oldest, release, mode).await;
-        // The webhook fails some requests, so that the release also leaves a resend and a dead letter undelivered.
+        // Route a few events to a webhook that fails, so that the state also has an incomplete key and a parked dead letter.
         let deployment =
             deployment.with_unfinished_work(UnfinishedWork::with_failing_webhook().await);
+        // This runs the release's `init`, starts its relay, and has that process a fixed set of events.
         let relay = deployment.install_release().await;
         let resends_per_second = "25";
         deployment.stop_release_during_resend(relay, resends_per_second).await;

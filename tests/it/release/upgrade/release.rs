@@ -1,7 +1,8 @@
 //! Describes the releases that the upgrade tests start from, and which features each one has.
 //!
-//! Later releases keep every earlier feature. Each `has_…` method therefore requires the previous feature, and excludes
-//! the one commit that had only that.
+//! Consecutive releases added these features, and later releases keep all of them: version 2 of the state format, receipts,
+//! scheduled events, and incomplete keys. A release therefore has a feature if it has the preceding feature, and is not the
+//! release that introduced the preceding feature.
 
 use std::env;
 use std::path::PathBuf;
@@ -20,6 +21,9 @@ pub(super) enum Mode {
 impl Release {
     /// The first release, which supports neither parking, polling nor resends.
     pub(super) const FIRST: Self = Self("08730b5");
+    const FIRST_WITH_STATE_FORMAT_2: Self = Self("c3383a2");
+    const FIRST_WITH_RECEIPTS: Self = Self("536c7c07");
+    const FIRST_WITH_SCHEDULE: Self = Self("c7366a4d");
 
     /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE` selects only that release.
     pub(super) fn all_supporting(mode: Mode) -> impl Iterator<Item = Self> {
@@ -35,16 +39,16 @@ impl Release {
     }
 
     pub(super) fn has_receipts(self) -> bool {
-        self.supports_state_format(2) && self.0 != "c3383a2"
+        self.supports_state_format(2) && self != Self::FIRST_WITH_STATE_FORMAT_2
     }
 
     pub(super) fn has_schedule(self) -> bool {
-        self.has_receipts() && self.0 != "536c7c07"
+        self.has_receipts() && self != Self::FIRST_WITH_RECEIPTS
     }
 
     /// Returns whether the release stores incomplete keys and parks dead letters.
     pub(super) fn has_incomplete_keys(self) -> bool {
-        self.has_schedule() && self.0 != "c7366a4d"
+        self.has_schedule() && self != Self::FIRST_WITH_SCHEDULE
     }
 
     pub(super) fn supports_state_format(self, format: u32) -> bool {

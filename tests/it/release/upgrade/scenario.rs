@@ -113,7 +113,7 @@ impl Scenario {
     pub(super) async fn stop(&mut self, mut relay: Relay, signal: &str) {
         relay.signal(signal);
         relay.wait_exit().await;
-        // This waits until all of the process's output has been collected.
+        // `whole_log` is called only because it waits until all of the process's output has been collected.
         relay.whole_log();
         self.delivered.extend(printed_numbers(&relay));
     }
@@ -125,12 +125,14 @@ impl Scenario {
         max_duplicates: usize,
     ) {
         self.wait_delivered(&mut relay).await;
-        // New events must arrive too. Write one for each key, numbered above those of every test.
+        // New events must arrive too. Write one for each of the three keys, with numbers higher than any that a test uses.
         self.insert_events("outbox", "live", 100_000..=100_002).await;
         self.wait_delivered(&mut relay).await;
 
-        // Wait until no table is pinned. The tables' progress is stored in the `resend` column, which `to_jsonb` lets the
-        // query read even from an old schema that lacks it.
+        // Wait until no table is pinned, which means that all backfills have ended. Despite its name, the JSON column `resend`
+        // also stores each table's progress, in which `pin` is an object while the table is pinned.
+        // An old schema lacks that column. Reading it through `to_jsonb` then gives NULL instead of an error, and
+        // `IS NOT FALSE` counts NULL as "not pinned".
         self.wait_until_true(
             "SELECT bool_and(NOT resend @? '$.tables.*.pin ? (@.type() == \"object\")') IS NOT FALSE
              FROM (SELECT to_jsonb(relay) -> 'resend' AS resend FROM pgoutbox.relay) AS state",

@@ -6,6 +6,9 @@
 //! A `Deployment` has the test's database, topics and settings. `fixture::load` restores the recorded state into it, and
 //! `migrate` runs the current binary's `init`. Its `workload(n)` writes `n` transactions, and returns the *history* of their
 //! events.
+//!
+//! Kafka rejects the payments until `drain_parked_and_resend`, which then waits for them and for the end of the resend. A
+//! slot has the name of its database.
 
 use serde_json::Value;
 
@@ -41,10 +44,11 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
     let deployment = Deployment::new(server, Release::FIRST, Mode::Wal).await;
     let database = &deployment.database;
     fixture::load(&deployment).await;
+    // The backfill needs the column `seq` to send the rows in order.
     database.sql().run("ALTER TABLE outbox ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
     deployment.migrate();
     let relay = deployment.start_current().await;
-    // Wait until the relay has stored its progress.
+    // Wait until the relay has stored its progress, which sets the column `published_to`.
     deployment.wait_until_true("SELECT count(published_to) = 1 FROM pgoutbox.relay").await;
     stop_cleanly(relay).await;
 
@@ -122,7 +126,8 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
         unfinished_work.assert_finished(&deployment.current_settings).await;
     }
 
-    // Migrate the schema while the relay runs. Only the first release's schema has caused a warning to run `init`.
+    // Migrate the schema while the relay runs. If the relay started on the first release's schema, it must have warned once
+    // that `pgoutbox init` is needed. The schemas of later releases cause no such warning.
     deployment.migrate();
     history.merge(write_events().await);
     deployment.wait_for_orders(&history);
@@ -139,7 +144,8 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     deployment.assert_delivered(&history);
     assert_eq!(stop_and_collect_init_warnings(relay).await, Vec::<String>::new());
     if release.has_receipts() {
-        // This is the first seeded order, whose ID follows those of the shipments. Its only receipt is from the release.
+        // The seed's UUIDs count up from 1, with the shipments first, so this is the first order. Only the release has delivered it,
+        // so `pgoutbox trace` must understand the release's receipt.
         let order = format!("00000000-0000-0000-0000-{:012}", SEEDED_SHIPMENTS + 1);
         assert_eq!(traced_state(&deployment.current_settings, &order), "delivered");
         run_successfully(&deployment.current_settings, "audit", &[]);

@@ -1,7 +1,8 @@
 //! Makes a released binary leave unfinished work in its recorded state, and checks that the current binary finishes it
 //! after the upgrade. The work is one incomplete key and one parked dead letter.
 //!
-//! Their events go to a webhook, so that the checks of the Kafka topics do not see them.
+//! The incomplete key is `refund/r-1`, and the dead letter has the aggregate type `complaint`. These events go to a webhook,
+//! so that the upgrade tests' checks of the Kafka topics do not see them.
 
 use serde_json::json;
 use tokio::task::block_in_place;
@@ -28,6 +29,7 @@ impl UnfinishedWork {
     /// Starts the webhook for the released binary. It rejects the complaint and any resend of the newest refund, and is
     /// unavailable for dead letters.
     pub(super) async fn with_failing_webhook() -> Self {
+        // The mock passes in the raw text of a request, and takes the status code and body of the response.
         let answer = |request: &str| {
             let is_resent = request.to_lowercase().contains("pgoutbox-resent");
             let status = if request.starts_with("POST /dead") {

@@ -10,7 +10,7 @@ use crate::support::{Reader, Server, Settings, Topics, wait_until};
 
 on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
 
-/// With this many topics, the sink fetches their metadata in a single request.
+/// This is enough topics that the sink fetches their metadata in a single request, instead of one request per topic.
 const TOPIC_COUNT: usize = 20;
 /// How long the test stays idle. With its settings, the sink retires idle topics every second.
 const TIME_TO_RETIRE: Duration = Duration::from_secs(3);
@@ -25,6 +25,7 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     for number in 1..=TOPIC_COUNT {
         fixture.topics.create(&format!("t{number}"), partitions, replicas, &[]).await;
     }
+    // Deliver the payload 0 to every topic, and wait for those records.
     fixture.insert_and_read(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
 
     // Add partitions to one topic, and let the sink retire all of them.
@@ -36,6 +37,7 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
 
     fixture.database.sql().run(&insert_into_each_topic(1, 4)).await;
     let mut reader = Reader::new(&fixture.topics);
+    // Each topic ends up with five records, the payloads 0 to 4.
     reader.read_count(5 * TOPIC_COUNT);
     let records = reader.read_to_end();
     let payloads = |topic: &str, partition: i32| {
@@ -54,10 +56,12 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     for number in 2..=TOPIC_COUNT {
         assert_eq!(payloads(&format!("t{number}"), 0), ["0", "1", "2", "3", "4"]);
     }
+    // The sink must cope with the new partitions without replacing its Kafka producer.
     assert!(!fixture.relay.log().contains("replacing the producer"));
 }
 
-/// With these settings, only the reactivation of a retired topic can reveal its new partitions.
+/// Makes the sink retire idle topics every second, and refresh its metadata only every ten minutes. The sink can then learn
+/// of new partitions only through its lookup when a retired topic gets an event.
 fn retire_without_refreshing(settings: Settings, topics: &Topics) -> Settings {
     let routes = json!([{"sink": "events", "topic": topics.name("${aggregate_type}")}]);
     settings

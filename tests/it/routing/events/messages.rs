@@ -3,6 +3,9 @@
 //!
 //! `Fixture::start` runs the given SQL, publishes all tables, and starts a Kafka relay whose settings its last argument
 //! adapts. `topics.create` takes a name, a partition count, a replication factor and topic settings.
+//!
+//! `insert_and_read` runs SQL, expects the given number of records, and returns them sorted by topic and event ID. With
+//! `halting`, a rejected event halts the relay instead of being parked.
 
 use std::collections::HashMap;
 
@@ -100,7 +103,8 @@ fn with_payload_tables(settings: Settings) -> Settings {
 fn assert_payloads_unchanged(received: &HashMap<String, (Vec<u8>, Option<Vec<u8>>)>) {
     for (number, (column_type, _, text)) in payloads().into_iter().enumerate() {
         let quoted = serde_json::to_string(&text).unwrap();
-        // Determine the payload as raw bytes and as JSON, and the CloudEvents member that holds it. `AP9B` is Base64.
+        // Determine the payload as raw bytes and as JSON, and the CloudEvents member that holds it. In JSON, the `bytea` payload
+        // `\x00ff41` becomes the Base64 string `AP9B`.
         let (bytes, json, data_member) = match column_type {
             "bytea" => (b"\x00\xffA".to_vec(), r#""AP9B""#.to_owned(), "data_base64"),
             "text" => (text.clone().into_bytes(), quoted.clone(), "data"),
@@ -143,15 +147,15 @@ async fn kafka_payloads_are_unchanged_in_every_placement(server: Server) {
 /// This also checks the content types, a CloudEvent in binary mode, a timestamp from a column, and a tombstone.
 async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "messages");
-    rabbit.create_exchange(EXCHANGE, "fanout", json!({}));
-    rabbit.create_queue("all", QueueKind::Classic, json!({}));
-    rabbit.bind(EXCHANGE, "all", "");
+    rabbit.create_exchange(EXCHANGE, "fanout", /* arguments */ json!({}));
+    rabbit.create_queue("all", QueueKind::Classic, /* arguments */ json!({}));
+    rabbit.bind(EXCHANGE, /* queue */ "all", /* routing key */ "");
     let (tables, insert, count) = payload_sql();
     let database = Database::create(version.postgres(), "messages").await;
     let publish = format!("CREATE PUBLICATION {} FOR ALL TABLES", database.name());
     database.sql().run(&format!("{tables}; {publish} WITH (publish = 'insert')")).await;
 
-    // A last route takes the two extra events below, whose type is no placement.
+    // Add a catch-all route for the two events of type `Paid` that are inserted below, which match no placement.
     let mut routes = placement_routes(&json!({"exchange": EXCHANGE}));
     routes.as_array_mut().unwrap().push(json!({
         "exchange": EXCHANGE, "timestamp": {"column": "seconds", "unit": "s"},
@@ -206,6 +210,7 @@ async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersi
         assert_eq!(message("binary").header(name), Some(value), "{name}");
     }
     assert_eq!(*message("binary").properties.timestamp(), Some(1_796_029_500));
+    // AMQP has no null body, so a tombstone is an empty body with the header `pgoutbox-null`.
     assert!(
         message("empty").body.is_empty() && message("empty").raw_header("pgoutbox-null").is_some()
     );
@@ -239,8 +244,10 @@ async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
     // Row 3 names no partition, and its key hashes to 6. Row 2 has no time, and gets that of its commit.
     let partitions: Vec<i32> = records.iter().map(|record| record.partition).collect();
     assert_eq!(partitions, [11, 3, 6], "without one, the key's");
+    // This is row 1's `written` in milliseconds since the Unix epoch.
     assert_eq!(records[0].timestamp, Some(1_796_029_500_500));
     assert!(records[1].timestamp > records[0].timestamp, "the commit's");
+    // Row 2's empty payload becomes a tombstone, which keeps its key.
     assert_eq!((&records[1].value, records[1].key.as_deref()), (&None, Some(&b"ord-1001"[..])));
     for (name, value) in [
         ("content-type", "text/plain"),

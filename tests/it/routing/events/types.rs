@@ -18,7 +18,8 @@ const CREATE_TYPES: &str = r#"
     CREATE DOMAIN document AS jsonb; CREATE DOMAIN padded AS char(6); CREATE DOMAIN count AS int;
     CREATE DOMAIN moods AS mood[]; CREATE DOMAIN moment AS timestamptz; CREATE DOMAIN "A Mood" AS mood"#;
 
-/// How a value is encoded in a key, a header or a JSON member. A whole payload is PostgreSQL's text, or the raw bytes.
+/// How a value is encoded in a key, a header or a JSON member. This does not apply when the value is a record's whole
+/// payload, which is always PostgreSQL's text output, or the raw bytes of a `bytea`.
 #[derive(Clone, Copy)]
 enum Encoding {
     /// The value is PostgreSQL's text output, and a string in JSON.
@@ -153,8 +154,9 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     // The table `r` exists only for the `regclass` case.
     sql.run(&format!("{CREATE_TYPES}; CREATE TABLE r ()")).await;
 
-    // Case N has two tables, whose single row has the value in every role but the aggregate type. The payload of `plain_N`
-    // is the whole record value, and that of `member_N` is a member of a JSON object. The column `nothing` is always NULL.
+    // Case N has the tables `plain_N` and `member_N`. Each gets one row, with the case's value as its ID, aggregate ID, event
+    // type and payload. The payload of `plain_N` becomes the whole record value, and that of `member_N` becomes a member of a
+    // JSON object. The column `nothing` is always NULL.
     let mut create = String::new();
     let mut insert = String::new();
     let mut tables = Vec::new();
@@ -196,6 +198,7 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     let mut relay = Relay::streaming(&settings).await;
     sql.run(&insert).await;
     let mut reader = Reader::new(&topics);
+    // Each case has two rows, one in each of its tables.
     let count = VALUES.len() * 2;
     let streamed = by_table(reader.read_count(count));
     let mut mismatches = Vec::new();
@@ -238,7 +241,8 @@ async fn every_type_is_encoded_alike_by_streaming_resending_and_polling(server: 
     let resent = by_table(&reader.read_count(count * 2)[count..]);
     assert!(relay.terminate().await.success());
 
-    // `verify` must match each row with its record by ID, whatever the type of that ID.
+    // `verify` must match each row with its record by ID, whatever the type of that ID. It examines only processed rows, so
+    // first advance the stored progress past all of them.
     record_all_rows_as_processed(&database).await;
     let (is_complete, report) = verify(&settings, &[]);
     assert!(is_complete && report["events"] == count, "{report:#}");

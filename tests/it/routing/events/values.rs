@@ -2,6 +2,8 @@
 //!
 //! `Fixture::start` creates the given tables, and starts a relay whose settings the closure adapts. `insert_and_read` runs
 //! SQL, waits for the given number of records, and sorts them by topic and ID. A topic's suffix is the aggregate type.
+//!
+//! With `halting`, an event that cannot be routed halts the relay instead of being parked.
 
 use serde_json::{Value, json};
 
@@ -124,7 +126,7 @@ async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
         |settings, _| settings.halting(),
     )
     .await;
-    // A second slot, the witness, tells the test where each transaction ends.
+    // The *witness* is a second slot, from which `commit_end_lsns` later reads the LSN at which each transaction ends.
     fixture.database.create_witness_slot().await;
     let insert = "INSERT INTO outbox VALUES (4711, NULL, 'k', 'e', 'v')";
     fixture.database.sql().run(insert).await;
@@ -133,7 +135,7 @@ async fn a_null_aggregate_type_halts_and_names_the_row(server: Server) {
     assert_eq!(code, 503);
     assert!(reason.contains("4711") && reason.contains("aggregate_type"), "{reason}");
 
-    // The transaction must stay unconfirmed through the relay's next two status updates.
+    // The transaction must stay unconfirmed through the next two standby status updates that the relay sends to PostgreSQL.
     let commit_end = fixture.database.commit_end_lsns().await[0];
     fixture
         .database
@@ -172,6 +174,7 @@ async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: S
         }
 
         let _relay = Relay::streaming(&settings).await;
+        // The two tables also name their event type column differently.
         let event_type = if is_created_by_init { "event_type" } else { "type" };
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, {event_type}, payload)
@@ -189,7 +192,8 @@ async fn the_table_that_init_creates_works_and_so_does_one_without_xid(server: S
     }
 }
 
-/// The expected values are those of Debezium 3.7.1.
+/// A route's `converters` imitate Kafka Connect's encodings, which replace a NULL with the column's default if that is a
+/// constant. The default of `millis` is computed, so its NULL stays. The expected values are those of Debezium 3.7.1.
 #[tokio::test(flavor = "multi_thread")]
 async fn converters_keep_the_scale_of_a_domain_and_ignore_a_computed_default() {
     let tables = "CREATE DOMAIN price AS numeric(10,2); CREATE DOMAIN net AS price;

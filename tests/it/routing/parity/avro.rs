@@ -2,6 +2,9 @@
 //!
 //! Debezium runs first, and its Apicurio converter registers the schemas. A relay with the imported configuration then
 //! sends the same rows.
+//!
+//! A *case* has a connector's settings and its rows. `run_cases` writes the rows, has the given function deliver them, and
+//! returns each case's records and any failure.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use serde_json::{Value, json};
@@ -55,7 +58,8 @@ async fn avro_records_match_those_of_debezium() {
             case.name
         );
         let [expected, actual] = match &*case.name {
-            // Debezium registers a version per payload in this case, and pgoutbox uses the latest, so only the data is equal.
+            // This case expands JSON payloads into Avro records. Debezium registers a schema version for each payload structure, while
+            // pgoutbox encodes with the latest version. The bytes therefore differ, and only the decoded values are compared.
             "expanded" => [
                 decode_values(&registry, &debezium.records).await,
                 decode_values(&registry, &pgoutbox.records).await,
@@ -70,7 +74,8 @@ async fn avro_records_match_those_of_debezium() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Returns `records` as JSON, with decoded values. It clears the values' schema IDs and removes their null members.
+/// Returns `records` as JSON, with decoded values. It removes what depends on the schema version: the value of the schema ID
+/// header, and the null members of each value.
 async fn decode_values(registry: &PrivateRegistry, records: &[NormalizedRecord]) -> Value {
     let mut records = json!(records);
     for record in records.as_array_mut().unwrap() {

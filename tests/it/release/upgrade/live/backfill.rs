@@ -4,6 +4,13 @@
 //! `early` events, and so halts at the first `late` one. `live` events are written after the backfill has begun.
 //!
 //! `scenario.expected` holds the events that must arrive, by number. In SQL, `$name` stands for the relay's role.
+//!
+//! A `Scenario` runs an earlier release with `released_settings`, and this build with `current_settings`. `insert_events`
+//! takes a table, an event type and a range of event numbers. `stop` sends a signal, and adds the events that the relay
+//! printed to `scenario.delivered`. `finish_allowing_duplicates` waits for all expected events, and checks their order and
+//! that there are at most the given number of duplicates.
+//!
+//! In the tests with a filter, an event's number equals its `seq` column, so `seq % 5 <> 0` excludes every fifth event.
 
 use serde_json::json;
 
@@ -24,7 +31,8 @@ scenarios! {
 /// A backfill stores its cursor after each page of 5,000 rows, so this many events take it past its first page.
 const EVENTS_PAST_FIRST_PAGE: usize = 5001;
 
-/// The backlog has 6,500 early events. Those after the first page are sent again when the backfill resumes.
+/// A resumed backfill repeats the early events after its first page. The backlog has 6,500 early events, and a page has
+/// 5,000.
 const MAX_DUPLICATES_ON_RESUME: usize = 1500;
 
 async fn a_backfill_of_existing_rows_resumes(mut scenario: Scenario) {
@@ -106,7 +114,7 @@ async fn a_pinned_table_survives_a_rollback(mut scenario: Scenario) {
     scenario.run_sql("GRANT DELETE, UPDATE ON ALL TABLES IN SCHEMA app TO $name").await;
     let clean = Relay::command(&scenario.released_settings(), "clean", &["--keep", "1m"]);
     assert!(clean.status.success(), "{clean:?}");
-    // A release with the current format may have backfilled the table by now.
+    // All 10 rows must still exist, unless the release has delivered them. It can do so if it knows the current state format.
     let left = scenario.database.sql().value("SELECT count(*) FROM app.outbox2").await.unwrap();
     assert!(
         left == "10" || (1..=10).all(|n| scenario.delivered.contains(&n)),

@@ -3,6 +3,9 @@
 //!
 //! `released_settings` runs an earlier release, and `current_settings` this build. `scenario.expected` maps the number of each
 //! event that must arrive to its key, and `scenario.delivered` lists the numbers that the stopped relays have printed.
+//!
+//! `scenario.insert_events` writes ordinary outbox rows with the given numbers, and adds them to `expected`. `scenario.stop`
+//! takes the name of the signal to send.
 
 use serde_json::json;
 
@@ -18,8 +21,8 @@ scenarios! {
 const SCHEDULE_TABLE: &str = "pgoutbox.scheduled_app_outbox";
 
 async fn pending_events_wait_for_the_next_upgrade(mut scenario: Scenario) {
-    // This is the worst case: the publication streams the schedule table's rows to the release, and a table pattern
-    // applies to every schema.
+    // Give the release every chance to mistake the schedule table for an outbox, and so to send its rows early. The
+    // publication includes that table, and the pattern `*.outbox*` searches every schema, including `pgoutbox`.
     scenario
         .run_sql(&format!("CREATE PUBLICATION {} FOR ALL TABLES", scenario.database.name()))
         .await;

@@ -4,8 +4,9 @@
 //! A `Scenario` has the tables `app.outbox` and `app.outbox2`, with the columns `seq` and `xid`. In its SQL, `$name` is the
 //! name of the relay's role, slot and publication.
 //!
-//! Events are numbered, and `live` is their event type. The final check of a scenario takes the maximum number of
-//! duplicates that it allows.
+//! `released_settings` runs the earlier release, and `current_settings` this build. `insert_events` takes a table, an event
+//! type and a range of event numbers. `stop` takes the name of a signal. `finish_allowing_duplicates` waits for all inserted
+//! events, and checks their order and that there are at most the given number of duplicates.
 
 use serde_json::json;
 
@@ -30,6 +31,7 @@ async fn after_a_kill(mut scenario: Scenario) {
     scenario.insert_events("outbox", "live", 11..=500).await;
     scenario.stop(old, "KILL").await;
     scenario.insert_events("outbox", "live", 501..=510).await;
+    // The killed relay may have confirmed none of its 500 events, so each may be sent again.
     scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 500).await;
 }
 
@@ -46,7 +48,8 @@ async fn in_a_rolling_update_that_adds_a_table(mut scenario: Scenario) {
     upgrade_through_standby(scenario, old).await;
 }
 
-/// The release cannot read the second table, and records it as `held` in its polling state. Its rows must not be skipped.
+/// The release cannot read the second table, and the current binary must not skip that table's rows. The release notes such a
+/// table under the key `held` of its progress, which is JSON in the column `polled`.
 async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.set_tables(json!(["app.outbox*"]));
     let mut old = init_and_start_release(&mut scenario).await;
@@ -57,6 +60,7 @@ async fn with_an_unreadable_table(mut scenario: Scenario) {
     scenario.stop(old, "TERM").await;
     scenario.wait_until_true("SELECT bool_or(polled::jsonb ? 'held') FROM pgoutbox.relay").await;
     scenario.run_sql("GRANT SELECT ON app.outbox2 TO $name").await;
+    // The 10 events that the release delivered while the second table was unreadable may be sent again.
     scenario.finish_allowing_duplicates(Relay::start(&scenario.current_settings()), 10).await;
 }
 
@@ -78,7 +82,8 @@ async fn with_a_schema_publication(scenario: Scenario) {
     without_seq_and_xid(scenario).await;
 }
 
-/// This scenario is not run for the first release, whose script sometimes fails on a busy server.
+/// The database is set up with the SQL script that the release's `init --print` outputs. This scenario is not run for the
+/// first release, whose script sometimes fails on a busy server.
 async fn after_the_released_init_script(mut scenario: Scenario) {
     run_psql_script(
         &scenario,
@@ -104,6 +109,7 @@ fn run_psql_script(scenario: &Scenario, script: &[u8]) {
     run_to_end(postgres_client("psql").args(arguments).arg(file.path()));
 }
 
+/// Runs the release's `init`, starts the release, and returns the running relay once it has delivered the events 1 to 10.
 async fn init_and_start_release(scenario: &mut Scenario) -> Relay {
     scenario.init(&scenario.released_settings(), &[]);
     start_release(scenario).await
@@ -133,5 +139,6 @@ async fn upgrade_through_standby(mut scenario: Scenario, mut old: Relay) {
     old.wait_printed(20).await;
     assert!(new.printed().is_empty());
     scenario.stop(old, "TERM").await;
+    // Each of the 20 events that `old` printed may be sent again.
     scenario.finish_allowing_duplicates(new, 20).await;
 }

@@ -24,8 +24,10 @@ async fn printing_pipelines_continue_without_a_gap() {
         let pipeline = Pipeline::new(options, columns).await;
         let mut printed = Vec::new();
         for (n, program) in (1..).step_by(2).zip(programs()) {
-            let mut process = pipeline.start(&program, "").await;
+            let no_sink_options = "";
+            let mut process = pipeline.start(&program, no_sink_options).await;
             pipeline.insert(n).await;
+            // The payload `{"n": N}` is printed inside a JSON string, where its quotes are escaped.
             process.wait_for_log(&[&format!(r#"{{\"n\": {n}}}"#)]).await;
             assert!(process.terminate().await.success());
             printed.extend(process.printed().iter().map(|event| event["payload"].clone()));
@@ -90,11 +92,13 @@ impl Pipeline {
             self.options
         ));
         let line = process.wait_for_log(&["reading  public.outbox"]).await;
+        // The trial must not use a temporary slot, which would miss the events that are inserted between runs.
         assert!(line.contains("by polling") || line.contains("persistent slot"), "{line}");
         process
     }
 
-    /// Inserts event `n`. The database name is its aggregate type, which gives each test its own Kafka topic.
+    /// Inserts an event with the payload `{"n": n}`. The database name is its aggregate type, which gives each test its own Kafka
+    /// topic.
     async fn insert(&self, n: u32) {
         let aggregate_id = "a";
         self.database.insert(self.database.name(), aggregate_id, n).await;
