@@ -3,6 +3,10 @@
 //! A row is built from an event number, which is its payload, and a key number. The relay commits its offsets as the
 //! consumer group `billing`. `$k` in CQL expands to the test's keyspace.
 //! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value stops changing.
+//!
+//! `OutboxRow::new(number, key)` has payload version 1, the topic `orders`, the key `k<key>` and the partition `key % 4`.
+//! `fixture.insert(number, key)` inserts such a row. `assert_delivered` takes the numbers of all events delivered so far, in
+//! order.
 
 use serde_json::json;
 
@@ -35,7 +39,7 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     let skipped = fixture.keyspace.insert(unrouted(3, 1)).await;
     let last = fixture.insert(4, 2).await;
     let version_1_only = fixture.settings.clone().with("routes.0.match.payload_version", "1");
-    // The limit does not apply to unmatched events.
+    // The attempt limit does not apply to unmatched events, so they must stay parked instead of becoming dead letters.
     let version_1_only = version_1_only.with("parking.max_attempts", 1);
     let mut relay = Relay::streaming(&version_1_only).await;
     wait_for_parked_list(
@@ -59,8 +63,8 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     let bucket = &first.bucket;
     fixture.keyspace.run(&format!("DELETE FROM $k.outbox_events WHERE topic = 'orders' AND partition_id = 0 AND bucket = '{bucket}'")).await;
     fixture.insert(5, 0).await;
-    // The relay reads a row once it is older than `delay`. Row 6 is inserted while this relay runs, and if that took longer
-    // than the delay, `wait` would not cover the row.
+    // The relay reads up to the current time minus `delay`. Row 6 is inserted below, while the relay runs. If that insert took
+    // longer than the delay, the relay would already have read past the row, and `wait` would return before its delivery.
     fixture.settings = fixture.settings_with_source_option("delay", "5s");
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.assert_delivered(&[4, 1, 2, 5]);

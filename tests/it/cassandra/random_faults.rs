@@ -6,6 +6,8 @@
 //! its period again.
 //!
 //! `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its first.
+//!
+//! A row's payload is its event number. The relay gives the header `pgoutbox-late` to the rows that a sweep finds.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -96,6 +98,7 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
     let rounds = small_unless_soak(30, 50);
     for round in 0..rounds {
         let mut victim = wait_for_lease_holder(&mut relays).await;
+        // The schedule repeats every ten rounds. The position of each action within it is arbitrary.
         match round % 10 {
             3 => {
                 // Freeze the holder until the other relay has taken over.
@@ -117,6 +120,7 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             }
             9 => {
                 let (_exit_code, text) = exit_code_and_output(&settings[victim], "audit");
+                // The audit must not report "rows that the relay does not read", because the writer puts each row in its proper bucket.
                 assert!(!text.contains("does not read"), "seed {seed}: {text}");
             }
             7 => drop(exit_code_and_output(&settings[victim], "clean --keep 1m")),
@@ -137,6 +141,7 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             .map(|(n, _)| n)
             .collect()
     };
+    // The last sweep of a row's period runs when the row is as old as both delays together. A later insert may be missed.
     let must_arrive = inserted_within(READ_DELAY + LAST_SWEEP_DELAY);
     let punctual = inserted_within(READ_DELAY);
     let mut missing = must_arrive.clone();
@@ -162,8 +167,9 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
 
     let flagged_late = records.iter().filter(|it| it.header("pgoutbox-late").is_some()).count();
     let all_were_written = numbers.iter().all(|n| (*n as usize) < ages.len());
-    let has_exercised_both_paths = flagged_late > 0 && punctual.len() > 1000;
-    assert!(all_were_written && has_exercised_both_paths);
+    // The run proves little unless sweeps delivered some rows, and the order check above had a large sample.
+    let has_late_and_many_punctual_rows = flagged_late > 0 && punctual.len() > 1000;
+    assert!(all_were_written && has_late_and_many_punctual_rows);
     eprintln!(
         "seed {seed}: {} rows, {} of them late, in {} records, {flagged_late} of them marked",
         must_arrive.len(),

@@ -3,6 +3,9 @@
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
 //! `$k` in CQL expands to the test's keyspace. `Fixture::without_group` creates the tables, but leaves it to the test's
 //! `init` to register the relay. `topics.create` takes a name, a partition count, a replication factor and settings.
+//!
+//! `assert_delivered` takes the numbers of all events delivered so far, in order. `resent_numbers` returns the event numbers of
+//! the records that have the header `pgoutbox-resent`.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, event_number_of, run_successfully,
@@ -17,7 +20,7 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
     }
     run_successfully(&fixture.settings, "init");
     let last = fixture.insert(6, 3).await;
-    // Retention waits for the sweeps, which read a period again to find late inserts, so they must finish soon.
+    // The `clean` below deletes a row only after the last sweep of its minute, so schedule a single sweep after one second.
     fixture.settings =
         fixture.settings_with_source_option("lease", "60s").with("source.cassandra.sweeps", "1s");
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -42,7 +45,7 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
         fixture.reader.read_to_end().iter().filter(|it| it.header("pgoutbox-resent").is_some());
     assert_eq!(records.map(event_number_of).collect::<Vec<_>>(), [2, 3, 5]);
 
-    // Once retention has deleted event 1, its period cannot be resent.
+    // Retention deletes event 1, which leaves five rows. The period of that event can then no longer be resent.
     crate::support::wait_until("the first row to be deleted", async || {
         super::fixture::exit_code_and_output(&fixture.settings, "clean --keep 40m");
         (fixture.keyspace.rows::<(i64,)>("SELECT count(*) FROM $k.outbox_events").await == [(5,)])
@@ -79,12 +82,13 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
     run_successfully(&fixture.settings, &format!("{resend} --only"));
     assert_eq!(fixture.resent_numbers(), [0]);
 
-    // A compacted topic would be left with an old event, so it must get the whole key.
+    // With `--only`, a compacted topic would keep the old event as the key's latest value, so the command refuses.
     assert_fails_with(
         &fixture.settings,
         &format!("{resend} --only --to-topic {rebuild}"),
         &["is compacted"],
     );
+    // Without `--only`, the topic gets all events of the key. `--topic` is an alias of `--to-topic`.
     let plan = format!("300 events to `{rebuild}` instead of");
     let redirect = format!("{resend} --topic {rebuild} --strict");
     assert_contains_all(&run_successfully(&fixture.settings, &redirect), &[&plan, "300 of 300"]);
@@ -102,7 +106,7 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
         &run_successfully(&fixture.settings, "resend --cancel --force"),
         &["canceled"],
     );
-    // Without the cancellation, there would be 601 resent records.
+    // A complete resend would add 300 records to the 301 resent ones. The bound allows for those sent before the cancellation.
     assert!(fixture.resent_numbers().len() < 500);
 }
 

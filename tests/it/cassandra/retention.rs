@@ -7,6 +7,9 @@
 //! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
 //! `$k` in CQL expands to the test's keyspace.
 //! `Fixture::new` runs `init` for the default group, whereas `Fixture::without_group` creates only the tables.
+//!
+//! `assert_delivered` takes the numbers of all events delivered so far, in order. `wait_committed` waits until a group's offsets,
+//! which are stored in the table `consumer_lock`, have passed a row's offset. That row need not be in the table.
 
 use super::fixture::{
     Fixture, assert_contains_all, assert_fails_with, deduplicated_numbers, exit_code_and_output,
@@ -93,7 +96,7 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     consume(&fixture, &settings, "billing", &last).await;
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
     assert_fails_with(&settings, "drop", &["1 undelivered late row"]);
-    // This row precedes the group's start, so no scheduled sweep ever covers it.
+    // This row is a day old, and so precedes the time from which the group began to read. No scheduled sweep ever covers it.
     fixture.keyspace.insert(OutboxRow::aged(3, 1, 86_400)).await;
 
     let (_exit_code, output) = exit_code_and_output(&settings, "clean --keep 7m");
@@ -136,6 +139,7 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     let settings = fixture.settings.clone();
     let mut relay = Relay::streaming(&settings).await;
     fixture.wait_committed("billing", &first).await;
+    // While the relay runs, `drop` is refused. Its output also says that it would remove all shards, despite `--shard`.
     assert_fails_with(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);
     relay.terminate().await;
 
@@ -147,6 +151,7 @@ async fn a_dropped_group_or_pruned_topic_resumes_its_pending_sweeps() {
     );
     assert_eq!(fixture.keyspace.rows::<(String,)>("SELECT relay FROM $k.pgoutbox_sent").await, []);
     assert_fails_with(&settings, "run", &["has no relay state", "pgoutbox init"]);
+    // What remains of the group still belongs to its outbox table, so the group cannot be initialized for another table.
     assert_fails_with(
         &fixture.settings_with_source_option("table", "other"),
         "init --create-table",

@@ -56,7 +56,8 @@ pub(crate) struct Report {
     /// Events with a duplicate that differs from the first delivery.
     pub(crate) changed_duplicates: Vec<Uuid>,
     /// Events that are the last record of their ordering key but not its newest event, so that a compacted topic would keep
-    /// an outdated value. This is allowed if a connection was lost while an event was in flight.
+    /// an outdated value. [`Report::is_clean`] allows this, because an event that was in flight on a lost connection can still
+    /// reach the broker after the later events of its key.
     pub(crate) stale: Vec<Uuid>,
 }
 
@@ -80,7 +81,8 @@ pub(crate) fn judge(
             report.unexpected.push(describe_uncommitted(history, delivery));
             continue;
         };
-        let destination = delivery.lane.0.as_str();
+        let (destination, _partition) = &delivery.lane;
+        let destination = destination.as_str();
         let expected =
             destinations(event).into_iter().find(|candidate| candidate.destination == destination);
         let Some(expected) = expected else {
@@ -160,7 +162,10 @@ impl<'a> OrderChecker<'a> {
     /// and in the same lane. An aggregate must stay in one lane, because no broker keeps order between lanes.
     fn record_and_check(&mut self, event: &'a Event, delivery: &'a Delivery) -> bool {
         let lane = &delivery.lane;
-        let key = (lane.0.as_str(), event.aggregate_type.as_str(), event.aggregate_id.as_str());
+        let (destination, _partition) = lane;
+        let key =
+            (destination.as_str(), event.aggregate_type.as_str(), event.aggregate_id.as_str());
+        // A new entry starts just below this event's number, so that an aggregate's first delivery is always in order.
         let progress =
             self.0.entry(key).or_insert(AggregateProgress { highest_number: event.n - 1, lane });
         let is_in_order = event.n > progress.highest_number && progress.lane == lane;

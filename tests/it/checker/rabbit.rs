@@ -1,6 +1,6 @@
 //! Reads RabbitMQ messages and converts them for `judge`, which checks deliveries against the history of a test's writes.
 //!
-//! The tests' *standard layout* has one queue per aggregate type, which is also the queue's name and routing key.
+//! The tests' *standard layout* has one queue per aggregate type. The type is both the queue's name and its routing key.
 //! AMQP properties are compared as pseudo-headers whose names begin with a colon.
 
 use std::collections::{BTreeMap, HashSet};

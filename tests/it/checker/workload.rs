@@ -3,6 +3,8 @@
 //! Several connections write to the same aggregates concurrently. Each aggregate has a counter row, which reveals the
 //! commit order: a writer takes its events' sequence numbers from that row in the same transaction, so it holds the row lock
 //! until it commits, and the writer of the next number commits later. A rollback undoes the increment too.
+//!
+//! A *soak run* is the longer form of the test suite. `small_unless_soak(a, b)` returns `b` in a soak run, and `a` otherwise.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -59,8 +61,8 @@ impl Default for Workload {
     }
 }
 
-/// How long paced writers keep their pace, except in a soak run. A test that lasts longer is usually waiting for a server on
-/// a busy machine, where the relay could barely catch up with the full pace.
+/// How long paced writers keep their pace before they slow down. A test that lasts longer is usually waiting for a server on a
+/// busy machine. At the full pace, the writers would build up a backlog that the relay could hardly clear there.
 const FULL_PACE_TIME: Duration = Duration::from_secs(30);
 
 /// How many times longer the interval between transactions is after [`FULL_PACE_TIME`].

@@ -92,6 +92,7 @@ fn identical_duplicates_are_counted_and_allowed_even_after_later_events() {
 #[test]
 fn a_key_whose_last_record_is_an_older_event_ends_stale() {
     let mut fixture = Fixture::new();
+    // Redeliver a2 after a3. The report calls it *stale*, because it is the last record of its key but not the newest event.
     fixture.redeliver(2);
     assert_eq!(fixture.judge().stale, [event("a", 2).id]);
     // Once a3 is redelivered too, as after a restart, the key ends on its newest event again.
@@ -104,7 +105,7 @@ fn a_committed_row_that_did_not_arrive_is_missing() {
     let mut fixture = Fixture::new();
     let lost = fixture.deliveries.remove(5);
     let report = fixture.judge();
-    assert_eq!(report, Report { missing: vec![lost.id.unwrap()], ..report.clone() });
+    assert_eq!(report.missing, [lost.id.unwrap()]);
     assert!(!report.is_clean());
     assert_eq!(report.delivered, 5);
 }
@@ -193,6 +194,7 @@ fn a_key_value_or_header_that_differs_from_the_row_is_altered() {
     let changes: [fn(&mut Content); 4] = [
         |content| content.key = Some(b"c".to_vec()),
         |content| content.value = None,
+        // This is the same JSON as the payload, but without its space. Values must match byte for byte.
         |content| content.value = Some(b"{\"n\":1}".to_vec()),
         |content| content.headers.clear(),
     ];
