@@ -1,5 +1,9 @@
 //! Tests `run --url` and `init --example`, which need no configuration file. The commands that they suggest are run as
 //! printed, to prove that they work.
+//!
+//! `Relay::start_in_shell` starts any `pgoutbox` command line, and its *log* is stdout and stderr together. `code_spans` returns
+//! the parts of a text that are between backticks. In these tests, those are the suggested commands. A *preview* is a trial that
+//! only runs `SELECT` queries and stores nothing.
 
 use crate::admin::setup;
 use crate::support::{
@@ -94,6 +98,7 @@ async fn an_example_file_passes_check_once_the_broker_address_is_filled_in(serve
         Relay::start_in_shell(&format!("pgoutbox init --example --url '{}'", database.relay_url()));
     assert!(command.wait_exit().await.success());
     let text = command.whole_log();
+    // The password in the URL is `relay`. The file must refer to a variable instead of containing it.
     assert!(text.contains("password: ${env:PGPASSWORD}") && !text.contains(":relay@"), "{text}");
 
     // The log mixes the file on stdout with the `found` note on stderr. Remove that note, and fill in this test's slot,
@@ -155,6 +160,8 @@ async fn a_guessed_mapping_is_shown_and_runs_only_with_consent(server: Server) {
     assert_eq!(event["event_type"], "Lent");
 }
 
+/// Polling would set `processed_at`, whose purpose the relay has only guessed. A trial therefore falls back to a preview,
+/// a permanent relay (`--slot`) refuses to start, and the example file contains a warning.
 async fn a_guessed_table_is_not_polled_through_its_status_column(server: Server) {
     let database = Database::create(server, "direct").await;
     database.sql().run(NONSTANDARD_OUTBOX).await;
@@ -235,7 +242,8 @@ async fn a_trial_creates_its_queue_on_an_empty_rabbitmq() {
     reader.close().await;
 }
 
-/// Runs the sample `INSERT` that the relay prints after it has created a table.
+/// Runs the sample `INSERT` that the relay prints after it has created a table. It writes an `OrderPaid` event for the order
+/// `ord-17`, with the payload `{"cents": 4200}`.
 async fn run_suggested_insert(relay: &mut Relay, database: &Database) {
     let line = relay.wait_for_log(&["to try it: "]).await;
     database.sql().run(line.split_once("to try it: ").unwrap().1.trim()).await;

@@ -1,6 +1,9 @@
 //! Tests that likely mistakes in a configuration get a warning or a helpful error, and that each fix works as printed.
 //!
 //! The word `hush` stands for a secret, which no message may reveal.
+//!
+//! `Settings::with` sets the configuration key at a dotted path. `code_spans` returns the parts of a text that are between
+//! backticks.
 
 use std::fs;
 
@@ -50,7 +53,7 @@ fn settings_that_drop(condition: &str) -> Settings {
     ))
 }
 
-/// Checks that `condition` gets no warning, and drops one aggregate type but not the other.
+/// Checks that `condition` gets no warning, and that its route drops the aggregate type `selected` but not `other`.
 #[track_caller]
 fn assert_selects(condition: &str, selected: &str, other: &str) {
     let settings = settings_that_drop(condition);
@@ -124,6 +127,7 @@ fn a_variable_without_braces_is_reported_without_quoting_the_value() {
         assert!(!warning.to_lowercase().contains("hush"), "{warning}");
     }
 
+    // A queue's name is a template with the variable `exchange`, so the fix suggests that instead of an environment variable.
     let create = json!({"queues": {"$exchange.all": "#"}});
     let queue = rabbitmq(json!({"url": "amqp://127.0.0.1:1", "create": create}));
     assert_eq!(expect_one_problem(&queue, "warning")["fix"], "write `${exchange}`");
@@ -139,12 +143,16 @@ fn a_literal_dollar_sign_is_not_reported() {
     fs::write(&file, "$HUSH").unwrap();
     for settings in [
         valid_settings().with("source.postgres.password", format!("${{file:{}}}", file.display())),
+        // `${$}` is the escape for a literal dollar sign.
         valid_settings().with("source.postgres.password", "${$}HUSH"),
         valid_settings().with("source.postgres.password", "pa$SWORD!$x9z#"),
+        // A shell runs the next two commands, and expands their variables.
         valid_settings().with("source.postgres.password_command", "cat $HOME/password"),
         valid_settings()
             .with("source.postgres.password_command", json!(["/bin/sh", "-c", "echo $SECRET"])),
+        // Azure Event Hubs requires exactly this user name.
         valid_settings().with_kafka_property("sasl.username", "$ConnectionString"),
+        // In a route's template, `$$` is a literal dollar sign.
         valid_settings().with("routes.0.headers.tenant", "$$tenant_id"),
         valid_settings().with("routes.0.headers.class", "shop.Events$Paid for US$5"),
     ] {

@@ -13,8 +13,8 @@ use crate::support::{Database, Server, Settings};
 
 in_fast_suite!(shipped_files_suggest_retention, generated_files_suggest_retention);
 
-/// These files in `connectors/` cannot have the comment. The first sets `retention`, the second reads no table, and the
-/// third has no slot.
+/// The files in `connectors/` that have no commented-out `retention`. `cassandra.yaml` already enables it, and
+/// `logical-messages.yaml` reads no table. `stdout.yaml` has no permanent slot, so nothing records which rows may be deleted.
 const CONNECTORS_WITHOUT_SUGGESTION: [&str; 3] =
     ["cassandra.yaml", "logical-messages.yaml", "stdout.yaml"];
 
@@ -35,6 +35,7 @@ fn shipped_files_suggest_retention() {
 
     for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
+        // `debezium` is a folder of Debezium's own connector configurations.
         if name != "debezium" && !CONNECTORS_WITHOUT_SUGGESTION.contains(&name.as_str()) {
             assert_suggests_retention(&read_repo_file(&format!("connectors/{name}")));
         }
@@ -49,7 +50,7 @@ async fn generated_files_suggest_retention(server: Server) {
     let example = || output_of(&["init", "--example", "--url", &database.admin_url()]);
     assert_suggests_retention(&example());
 
-    // The columns of this table have to be mapped.
+    // For a table with nonstandard column names, the generated file also maps the columns. It must still suggest retention.
     let create = r#"CREATE TABLE "LoanOutbox" ("Id" int PRIMARY KEY, "Type" text, "Content" text)"#;
     database.sql().run(create).await;
     assert_suggests_retention(&example());
@@ -77,6 +78,7 @@ fn assert_suggests_retention(text: &str) {
 /// Runs `pgoutbox`, asserts that it succeeds, and returns its standard output.
 #[track_caller]
 fn output_of(arguments: &[&str]) -> String {
+    // Any `Settings`, even an empty one, holds the path of the binary under test.
     let pgoutbox_binary = Settings::from_yaml("").program;
     let output = Command::new(pgoutbox_binary).args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");

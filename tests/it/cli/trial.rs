@@ -14,7 +14,7 @@ const OUTBOX_WITH_STATUS: &str = "
         id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, type text, payload jsonb,
         created_at timestamptz NOT NULL DEFAULT now(), processed_at timestamptz)";
 
-/// An outbox that the relay can poll without updating it.
+/// An outbox that the relay can poll without updating it, because the columns `xid` and `seq` tell it which rows are new.
 const OUTBOX_WITH_XID: &str = "
     CREATE TABLE outbox (
         id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text,
@@ -30,7 +30,8 @@ async fn database_with(server: Server, create_outbox_sql: &str) -> Database {
     database
 }
 
-/// Starts `run --url` as the administrator, with its output in a pipe, and waits until it reads.
+/// Starts `run --url` as the administrator, with further command-line `options`, and waits until it reads the outbox.
+/// Its output goes to a pipe instead of a terminal, so it prints events as JSON.
 async fn start_trial(database: &Database, options: &str) -> Relay {
     start_trial_at(&database.admin_url(), options).await
 }

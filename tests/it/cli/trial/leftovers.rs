@@ -2,6 +2,13 @@
 //!
 //! A *printing trial* writes events to stdout, and a *broker trial* sends them. A *configured relay* has a configuration
 //! file. A relay is identified by its slot name, even if it polls.
+//!
+//! `OUTBOX_WITH_XID` creates an outbox that has the transaction ID column that polling needs. `Settings::stdout` configures a
+//! relay whose slot name is the database's name. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//!
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `database.confirmed()`
+//! returns the `confirmed_flush_lsn` of the relay's slot, or `None` if that slot does not exist. `code_spans` returns the parts
+//! of a text that are between backticks.
 
 use super::{OUTBOX_WITH_XID, count_rows, database_with, start_trial, stop_and_get_output};
 use crate::support::{Database, Relay, Server, Settings, code_spans, kafka_brokers, wait_until};
@@ -28,6 +35,7 @@ async fn drop_command_of_trial(database: &Database, options: &str) -> String {
     let is_released = async || (count_rows(database, active_slots).await == 0).then_some(());
     wait_until("the trial's slot to be released", is_released).await;
     let command = output.lines().find(|line| line.contains("pgoutbox drop")).expect(&output);
+    // Remove the printed placeholder for the password. `run_printed_command` supplies the real one.
     command.trim().trim_start_matches("PGPASSWORD=… ").to_owned()
 }
 
@@ -118,6 +126,7 @@ async fn the_printed_command_keeps_a_slot_and_a_publication_that_no_trial_create
     assert!(slot_exists, "{output}");
 }
 
+/// The table cannot be polled, because it has neither a transaction ID column nor a status column.
 async fn a_trial_that_cannot_poll_creates_nothing(server: Server) {
     let outbox = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregate_type text, aggregate_id text,
                                        type text, payload jsonb)";

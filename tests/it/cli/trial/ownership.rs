@@ -5,6 +5,10 @@
 //! that only runs `SELECT` queries and stores nothing.
 //!
 //! `database.insert` takes an event's aggregate type, aggregate ID and number. The assertions compare these numbers.
+//!
+//! `printed_until_event` waits until the trial has printed the given event, and returns the numbers of all that it has printed.
+//! `database.confirmed()` returns the confirmed position of the slot that is named after the database. `OUTBOX_WITH_STATUS` is
+//! polled by setting its column `processed_at`, and `OUTBOX_WITH_XID` by reading its transaction ID column.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, database_with,
@@ -65,9 +69,11 @@ impl ProductionRelay {
     }
 }
 
-/// Removes `deployment` from the stored state. It distinguishes a trial from a configured relay, and 0.6.0 did not write it.
-/// The state is a JSON document in the column `resend` of the row `<slot>/state`, whose `epoch` must be the ID of the
-/// transaction that wrote it.
+/// Removes the field `deployment`, which release 0.6.0 did not write, from the stored state. The field says whether a trial or a
+/// configured relay owns the state. Without it, a trial has to infer the owner from the receipts of the delivered events.
+///
+/// Despite the column's name, the state is the JSON document in `resend`, in the row `<slot>/state`. The relay expects `epoch` to
+/// be the ID of the transaction that last wrote that row, so the statement updates it too.
 async fn make_state_look_like_an_earlier_release(database: &Database) {
     let sql = "UPDATE pgoutbox.relay SET resend = resend - 'deployment', epoch = pg_current_xact_id()::text::bigint
                WHERE slot LIKE '%/state'";
@@ -84,6 +90,7 @@ async fn a_printing_trial_reads_a_copy_of_a_configured_relays_slot(server: Serve
     database.insert("order", "a", 2).await;
     assert_eq!(printed_until_event(&mut trial, 2).await, [1, 2]);
     let output = stop_and_get_output(trial).await;
+    // The output identifies the slot's owner by its kind of sink.
     assert!(output.contains("temporary copy of slot") && output.contains("(kafka)"), "{output}");
     assert_eq!(database.confirmed().await, position);
 
@@ -143,7 +150,7 @@ async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(serve
     assert!(!cancelled.whole_log().contains(READING_STARTED_LINE));
     assert_eq!(database.sql().value(state).await, state_before);
 
-    // `--yes` skips the pause. The trial must not suggest dropping the configured relay's state.
+    // `--yes` skips the pause and its "Continuing in" message. The trial must not suggest dropping the configured relay's state.
     let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), no_input);
     confirmed.wait_for_log(&["sent", "1 event"]).await;
     confirmed.interrupt();
@@ -194,6 +201,7 @@ async fn state_of_an_earlier_release_without_receipts_is_previewed_from_its_posi
 
     let mut trial = start_trial(database, &format!("--poll {}", production.slot_option())).await;
     database.insert("order", "a", 3).await;
+    // Event 1 is absent, because `init` records the rows that already exist as processed.
     assert_eq!(printed_until_event(&mut trial, 3).await, [2, 3]);
     assert!(stop_and_get_output(trial).await.contains("may have a configuration file"));
 
@@ -216,7 +224,8 @@ async fn a_trial_does_not_add_a_table_to_a_relays_publication(server: Server) {
     assert_eq!(count_rows(&database, "pg_publication_tables WHERE tablename = 'outbox'").await, 0);
 }
 
-/// The receipts suggest that a printing trial owns the state, because the relay has not delivered an event yet.
+/// The relay has not delivered an event yet, so the only receipt is from the first trial, which suggests that a trial still owns
+/// the state. The second trial must notice the running relay anyway, and fall back to a preview.
 async fn a_running_relay_of_an_earlier_release_is_not_mistaken_for_the_preceding_trial(
     server: Server,
 ) {

@@ -3,6 +3,11 @@
 //!
 //! `database.insert` takes an aggregate type, a key and the event's number. `printed_until_event` waits for one event, and
 //! returns the numbers of all printed so far. The last argument of `start_trial_at` has further command-line options.
+//!
+//! The relay's role, slot and publication are all named after the test's database. `relay_url` logs in as that role, which has
+//! `REPLICATION` but initially no table privileges. `OUTBOX_WITH_STATUS` has a serial `id` and the status column `processed_at`,
+//! and `OUTBOX_WITH_XID` has a transaction ID column instead. `small_unless_soak(a, b)` returns `b` in the longer soak runs, and
+//! `a` otherwise.
 
 use std::fs;
 
@@ -30,7 +35,8 @@ on_postgres!(
 );
 on_each_postgres!(late_commits_and_savepoints_are_shown_and_updates_are_not);
 
-/// The ends of three column lists, which make the preview order rows by a serial column, by `created_at`, or by no column.
+/// Alternatives for the outbox's last column in `CREATE TABLE`. They make the preview order rows by a serial column, by
+/// `created_at`, or by no column.
 const ORDER_COLUMN_VARIANTS: [&str; 3] =
     [", seq bigserial", ", created_at timestamptz NOT NULL DEFAULT now()", ""];
 
@@ -112,7 +118,8 @@ async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Serve
     }
 }
 
-/// The 51,000 existing rows are more than the preview tracks individually. None may be sent, even after an update.
+/// The preview remembers a limited number of rows, so that it can tell an update from an insert. The 51,000 existing rows exceed
+/// that limit. Even so, none of them may be sent after it is updated.
 async fn a_broker_gets_only_new_rows(server: Server) {
     let database = database_with(server, OUTBOX_WITH_STATUS).await;
     let name = database.name();
@@ -142,7 +149,7 @@ async fn the_preview_works_through_a_pooler_and_follows_a_migration(server: Serv
     database.insert("order", "a", 1).await;
     printed_until_event(&mut trial, 1).await;
 
-    // The rewrite gives every row a new `xmin` and a new position.
+    // The volatile default rewrites the table, which gives event 1 a new `xmin`. That event must not be printed again.
     let migration = "ALTER TABLE outbox ADD COLUMN token uuid DEFAULT gen_random_uuid()";
     database.sql().run(migration).await;
     database.insert("order", "a", 2).await;

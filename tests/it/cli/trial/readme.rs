@@ -2,6 +2,9 @@
 //! None of these trials may change a row, or take an event from the outbox's existing reader.
 //!
 //! `database.insert(aggregate_type, aggregate_id, N)` commits an event of the type `happened` with the payload `{"n": N}`.
+//!
+//! That reader is either the application's own poller, which sets `processed_at` in `OUTBOX_WITH_STATUS`, or a relay with a
+//! configuration file. The relay reads `OUTBOX_WITH_XID`, whose transaction ID column allows polling without updates.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, event_number_in,
@@ -145,6 +148,7 @@ impl Trial {
     async fn start(&self, database: &Database) -> Relay {
         let line = format!("pgoutbox run --url {} {}", database.admin_url(), self.options);
         let mut running = if self.is_on_terminal {
+            // `exec` replaces the terminal's shell, so that Ctrl-C reaches only the trial.
             Relay::start_on_terminal(&format!("exec {line}"), "\n")
         } else {
             Relay::start_in_shell(&line)
@@ -168,6 +172,7 @@ impl Trial {
         }
         assert!(running.wait_exit().await.success(), "{}", running.log());
         let output = running.whole_log();
+        // The trial must say what it leaves in the database, and must not have asked a question whose default answer is yes.
         assert!(output.contains("This trial leaves") && !output.contains("[Y/n]"), "{output}");
     }
 }
