@@ -1,4 +1,7 @@
 //! Tests the test harness itself, where a defect would not make any other test fail.
+//!
+//! A *private* server is one that a test starts for itself. `database.insert(aggregate_type, aggregate_id, N)` commits event
+//! number N, whose payload is `{"n": N}`.
 
 mod rabbit;
 mod failures;
@@ -44,7 +47,8 @@ async fn the_history_of_a_workload_matches_the_table(server: Server) {
         );
     }
     assert!(history.rolled_back_count() > 0);
-    // Each aggregate's counter holds its last sequence number. Rolled-back numbers are reused, so there are no gaps.
+    // The writers number each aggregate's events from 1, and keep its last number in `checker_counter.n`. A rollback also undoes
+    // the increment, so the counters add up to the number of committed events.
     let counters = "SELECT sum(n) FROM checker_counter";
     assert_eq!(database.sql().value(counters).await.unwrap(), history.len().to_string());
 }

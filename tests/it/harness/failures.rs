@@ -1,6 +1,9 @@
 //! Tests that the harness replaces broken servers, saves the logs of failed tests, and does not hide failed requests.
 //!
 //! A `Pool` lends servers to tests, and takes each back for reuse when it is dropped. The pools here hold one server.
+//!
+//! The harness saves the log of a broken server, or of a failed test's server, in `log::directory()`, which is separate for each
+//! test. `log::excerpt` shortens a log for a failure message.
 
 use std::process::Command;
 use std::{fs, panic};
@@ -25,6 +28,7 @@ async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
     let partitions = 1;
     let replicas = 1;
     Topics::new(&next.brokers(), "replaced").create("order", partitions, replicas, &[]).await;
+    // The log of the broken broker was saved, and shows why it could not restart.
     let shown = log::excerpt(&take_saved_logs());
     assert!(shown.contains("No readable meta.properties"), "{shown}");
 }
@@ -63,7 +67,8 @@ async fn a_failed_test_saves_the_log_of_every_start_of_a_server() {
 #[tokio::test]
 async fn a_failed_metrics_request_panics_instead_of_returning_zero() {
     let not_listening = Relay::start_in_shell("pgoutbox --version");
-    let counter = not_listening.counter("pgoutbox_events_delivered_total", &[]);
+    let no_labels = &[];
+    let counter = not_listening.counter("pgoutbox_events_delivered_total", no_labels);
     assert!(panic::AssertUnwindSafe(counter).catch_unwind().await.is_err());
 }
 

@@ -1,4 +1,8 @@
 //! Tests the backfill of rows that exist before the relay's first start, which `pgoutbox init --existing send` requests.
+//!
+//! A `Workload` runs concurrent writers, and returns a *history* of the events that they committed. `judge_topics` compares
+//! Kafka's records with that history. `Settings::halting` makes the relay halt on a rejected event instead of parking it.
+//! `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise.
 
 use super::polling::kill_during_switch_to_slot;
 use crate::checker::{Report, Workload, judge_topics, read_all_committed};
@@ -64,10 +68,11 @@ async fn existing_rows_come_first_under_load(server: Server) {
         let mut history = existing_rows.run(&fixture.database).await;
         let load = Workload::endless().start(&fixture.database).await;
         let stdout = fixture.init(&["--existing", "send"]);
+        // `init` defers the creation of the slot, which the relay creates after the backfill.
         assert!(stdout.contains("backfill ") && stdout.contains("deferred slot"), "{stdout}");
 
         let mut reader = Reader::new(&fixture.topics);
-        // The kills are spread over the phases from the backfill to the start of streaming.
+        // Start and kill the relay several times: during the backfill, during the slot's creation, and once it streams.
         let kills = small_unless_soak(5, 12);
         kill_during_switch_to_slot(&fixture.settings, &mut reader, kills).await;
         let _relay = Relay::streaming(&fixture.settings).await;
@@ -90,6 +95,7 @@ async fn existing_rows_are_sent_once(server: Server) {
     fixture.insert(21..=40).await;
     let history = load.stop().await;
     let mut reader = Reader::new(&fixture.topics);
+    // Expect one record for each event of the workload, and for each of the 40 events that this test inserted directly.
     reader.read_count(history.len() + 40);
     assert_eq!(reader.read_to_end().len(), history.len() + 40);
 }
@@ -107,6 +113,7 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
         .topics
         .create("order", partitions, replicas, &[("message.timestamp.before.max.ms", "0")])
         .await;
+    // The small window keeps the relay from reading all 100 rows before it halts.
     let settings = fixture.settings.with("source.postgres.window.events", 10).halting();
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;
@@ -116,7 +123,8 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
     fixture.topics.configure("order", &[]).await;
     let line = relay.wait_for_log(&["replication started"]).await;
     assert!(!line.contains(r#""from":"0/0""#), "{line}");
-    fixture.database.insert("order", "a", 101).await;
+    let event_number = 101;
+    fixture.database.insert("order", "a", event_number).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(101);
     assert_eq!(reader.read_to_end().len(), 101);

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-/// The retention period. It is so short that the relay's cleaner runs every few seconds.
+/// The retention period. The cleaner's interval is derived from it, and this short period makes the cleaner run every few seconds.
 const RETENTION_PERIOD: &str = "1m";
 
 /// Creates the partition `outbox_old`, which covers the three days before yesterday.

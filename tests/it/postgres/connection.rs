@@ -15,6 +15,9 @@ use pgoutbox::internals::replication::Connection;
 
 use crate::support::{Database, Settings, Sql, Topics, kafka_brokers, wait_until};
 
+/// The `application_name` of the connections that these tests open directly.
+const APPLICATION_NAME: &str = "pgoutbox tests";
+
 /// Returns the settings of a relay named `orders` that connects to `url` and prints its events, so it needs no broker.
 fn settings_for_url(database: &Database, url: &str) -> Settings {
     Settings::new(database, &Topics::new(&kafka_brokers(), "connection"))
@@ -26,10 +29,10 @@ fn settings_for_url(database: &Database, url: &str) -> Settings {
 async fn connect_both(url: &str) -> (SqlSession, Connection) {
     let password = None;
     let settings = ConnectionSettings::parse(url, password).unwrap();
-    let sql_session = postgres::connect(&settings, "pgoutbox tests").await.unwrap();
+    let sql_session = postgres::connect(&settings, APPLICATION_NAME).await.unwrap();
     let wal_sender_timeout = None;
     let replication =
-        move || Connection::connect(&settings, "pgoutbox tests", wal_sender_timeout).unwrap();
+        move || Connection::connect(&settings, APPLICATION_NAME, wal_sender_timeout).unwrap();
     (sql_session, tokio::task::spawn_blocking(replication).await.unwrap())
 }
 
@@ -37,10 +40,10 @@ async fn connect_both(url: &str) -> (SqlSession, Connection) {
 async fn connection_failures(url: &str) -> [Failure; 2] {
     let password = None;
     let settings = ConnectionSettings::parse(url, password).unwrap();
-    let sql_failure = postgres::connect(&settings, "pgoutbox tests").await.unwrap_err();
+    let sql_failure = postgres::connect(&settings, APPLICATION_NAME).await.unwrap_err();
     let wal_sender_timeout = None;
     let replication =
-        move || Connection::connect(&settings, "pgoutbox tests", wal_sender_timeout).unwrap_err();
+        move || Connection::connect(&settings, APPLICATION_NAME, wal_sender_timeout).unwrap_err();
     [sql_failure, tokio::task::spawn_blocking(replication).await.unwrap()]
 }
 

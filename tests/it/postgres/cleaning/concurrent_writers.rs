@@ -2,6 +2,10 @@
 //! `pgoutbox clean` and dropping a partition, and prints the results. `make test-soak` uses a million rows.
 //!
 //! Rows expire after one minute. `clean` runs that command with further arguments, and returns its JSON report on the outbox.
+//!
+//! The report has the number of deleted `rows`, and the names of the dropped `partitions`. `CREATE_EXPIRED_PARTITION` creates the
+//! partition `outbox_old`, which receives all expired rows. The string that is passed when a `Database` or `Topics` is created is
+//! only a label within its unique name.
 
 use std::time::Duration;
 
@@ -32,6 +36,7 @@ struct DeletionMetrics {
     dead_rows: usize,
 }
 
+/// The writers enforce the limit with a `lock_timeout` of one second. The measured latencies are only printed.
 async fn deleting_many_rows_never_blocks_a_writer_for_a_second(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "on")]).await;
     let rows = small_unless_soak(20_000, 1_000_000);

@@ -2,6 +2,12 @@
 //!
 //! Rows expire after one minute. `clean` runs that command with further arguments, and returns its JSON report on the
 //! outbox, or null if the command leaves the table alone.
+//!
+//! In that report, `partitions` lists the dropped partitions, `in_use` lists those that a lock kept from being dropped, and
+//! `overdue` counts the expired rows that are kept. The descriptions of waits call a daily partition a *day*.
+//!
+//! `expect_finding_and_get_fix` asserts that `pgoutbox check` has one finding with the given severity and words. The string that
+//! is passed when a `Database` or `Topics` is created is only a label within its unique name.
 
 use serde_json::json;
 
@@ -32,7 +38,7 @@ async fn init_partitioned_outbox(database: &Database, topics: &Topics, mode: &st
     settings
 }
 
-/// Creates the expired partition `outbox_old` and its rows in one transaction, because an empty one would be dropped.
+/// Creates the expired partition `outbox_old` and its rows in one transaction, because the relay would drop it while empty.
 async fn create_expired_partition_with_rows(database: &Database, count: usize) {
     database.sql().run(&format!("{CREATE_EXPIRED_PARTITION}; {}", expired_rows_sql(count))).await;
 }
@@ -178,6 +184,7 @@ async fn drop_removes_the_partition_functions_and_the_next_init_restores_them(se
     assert!(dropped.status.success(), "{dropped:?}");
     let schema = "SELECT to_regnamespace('pgoutbox') IS NULL";
     assert_eq!(database.sql().value(schema).await.as_deref(), Some("t"), "{dropped:?}");
+    // The application must still be able to insert rows after the `drop`.
     insert_expired_rows(&database, 1).await;
 
     // Even without `--partitioned`, `init` recognizes the daily partitions.

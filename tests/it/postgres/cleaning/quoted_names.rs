@@ -1,4 +1,8 @@
 //! Tests retention on schemas, tables and columns whose names must be quoted in SQL.
+//!
+//! The relay reads an existing table, and a partitioned one that `init` creates. `RETENTION_PERIOD` is one minute, so rows that
+//! are two days old are deleted soon after their delivery. The string that is passed when a `Database` or `Topics` is created is
+//! only a label within its unique name.
 
 use serde_json::json;
 
@@ -20,6 +24,7 @@ async fn expired_rows_are_deleted_from_tables_whose_names_need_quoting(server: S
     )
     .await;
     let topics = Topics::new(&kafka_brokers(), "a21clean");
+    // Map each role to its column. The aggregate type has no column, and is the constant `sale`.
     let columns = json!({"id": "Id", "aggregate_type": {"value": "sale"}, "aggregate_id": "order",
                          "payload": "a.b"});
     let existing_table = json!({"table": r#""Sales Ops"."Out""Box""#, "columns": columns,
@@ -54,6 +59,6 @@ async fn expired_rows_are_deleted_from_tables_whose_names_need_quoting(server: S
         (sql.value(count_remaining_rows).await.as_deref() == Some("0")).then_some(())
     })
     .await;
-    // `clean` runs `pgoutbox clean`, and returns its JSON report on the first table.
+    // `clean` runs `pgoutbox clean`, and returns its JSON report on the first table. `rows` is how many it would delete.
     assert_eq!(clean(&settings, &["--dry-run"])["rows"], 0);
 }

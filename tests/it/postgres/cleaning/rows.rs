@@ -4,6 +4,10 @@
 //! events. Each entry of `held_back` has a number of `rows`, who needs them (`by`), and a `fix`.
 //! The helper `clean` runs `pgoutbox clean` with extra arguments, and returns that report for the first table.
 //! `with_retention` keeps rows for one minute, and `code_spans` extracts the backquoted commands from a fix.
+//!
+//! `insert_expired_rows` inserts the given number of rows, with aggregate IDs that count from 1. The setting `mode` is `wal` to
+//! stream from a slot, or `table` to poll. The string that is passed when a `Database` or `Topics` is created is only a label
+//! within its unique name.
 
 use serde_json::json;
 
@@ -67,6 +71,7 @@ async fn undelivered_rows_are_not_deleted(server: Server) {
         insert_unexpired_row(&database).await;
         wait_for_row_count(&database, 1).await;
         let mut reader = Reader::new(&topics);
+        // These are the 101 expired rows and the unexpired one.
         reader.read_count(102);
         assert!(relay.terminate().await.success());
         // Deleting rows produces no events.
@@ -89,7 +94,8 @@ async fn rows_are_deleted_once_an_older_open_transaction_has_ended(server: Serve
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     insert_expired_rows(&database, 5).await;
     relay.wait_for_log(&["keeping expired rows", "the open transaction of pid"]).await;
-    // Wait until the relay has stopped storing progress, so that only the commit can make it store more.
+    // `published_at` is when the relay last stored its progress. Wait until it has stored none for a while, to prove that the
+    // end of the open transaction alone makes it record the rows as processed.
     let progress_is_idle =
         "SELECT 1 FROM pgoutbox.relay WHERE published_at < now() - interval '6 seconds'";
     wait_until("nothing more to be noted", async || database.sql().value(progress_is_idle).await)
@@ -114,6 +120,7 @@ async fn another_relay_that_lags_holds_rows_back_until_it_is_dropped(server: Ser
     let mut relay = Relay::streaming(&settings).await;
     Reader::new(&topics).read_count(10);
     relay.wait_for_log(&["keeping expired rows", &other_slot]).await;
+    // Both relays are listed in `held_back` until the first one has recorded the rows as processed.
     let held = wait_until("the first relay to have published them", async || {
         let held = clean(&settings, &["--dry-run"])["held_back"].as_array().unwrap().clone();
         (held.len() == 1).then_some(held)

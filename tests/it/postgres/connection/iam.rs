@@ -2,6 +2,12 @@
 //!
 //! Every endpoint is a mock on loopback. Each access key ID names its source, such as `ENV`, `FILE`, `POD` or `ASSUMED`, so a
 //! token shows which credentials signed it. Every secret contains `hush`, which must never be printed.
+//!
+//! The mock STS returns the key `ASSUMED` for `AssumeRole` and `WEB` for a web identity, and refuses the role `denied`. As a
+//! container endpoint, the mock returns `POD` at `/pod`, and expired credentials at `/expired`. Its instance metadata has the key
+//! `INSTANCE`. The only web identity or container token that it accepts is `hush-token`.
+//!
+//! An argument of `json!({})` is the `aws_iam` setting with all of its defaults.
 
 mod aws;
 mod rds;
@@ -86,7 +92,7 @@ impl Fixture {
         let output = self.command("check", &self.config(&iam), environment).output().await.unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!text.contains("hush"), "{text}");
-        let (_, token) = self.rds.take_logins().pop().ok_or(text)?;
+        let (_startup_message, token) = self.rds.take_logins().pop().ok_or(text)?;
         let (_, credential) = token.split_once("X-Amz-Credential=").unwrap();
         let (key_id, _scope) = credential.split_once("%2F").unwrap();
         Ok(key_id.to_owned())
@@ -115,6 +121,7 @@ async fn a_profile_may_have_keys_a_role_or_a_process() {
     for (profile, key) in [("default", "FILE"), ("role", "ASSUMED"), ("process", "PROCESS")] {
         assert_eq!(fixture.signing_key_id(json!({}), &profile_env(profile)).await.unwrap(), key);
     }
+    // Only the profile `role` calls STS, and it signs that request with the keys of its source profile.
     assert!(fixture.aws.take_requests()[0].contains("Credential=FILE/"));
     fixture.assert_check_fails(json!({}), &profile_env("broken"), "external process exited").await;
 }
@@ -181,6 +188,8 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
     let file = fixture.write_file("config", &profiles);
     let web = [("AWS_WEB_IDENTITY_TOKEN_FILE", &*token), ("AWS_ROLE_ARN", ROLE_ARN)];
     let profile_env = |profile| vec![("AWS_CONFIG_FILE", &*file), ("AWS_PROFILE", profile)];
+    // Each case adds variables to the web identity's environment. It then has the expected access key ID, and the session name
+    // that STS must receive, which is `None` if STS is not called.
     for (variables, key, session_name) in [
         (Vec::new(), "WEB", Some("pgoutbox")),
         (vec![("AWS_PROFILE", "missing")], "WEB", Some("pgoutbox")),
@@ -305,6 +314,7 @@ async fn throttled_credential_requests_are_retried_at_startup() {
         wait_until("further attempts", async || {
             assert_eq!(relay.exit_status(), None);
             requests += fixture.aws.take_requests().len();
+            // Several requests from a process that is still running show that it retries instead of exiting.
             (requests >= 3).then_some(())
         })
         .await;
@@ -319,6 +329,7 @@ async fn sql_and_replication_connections_log_in_with_a_token_for_each_host() {
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
     let primary = MockRds::start(Some(database.cluster().port())).await;
+    // The first host refuses each login, so the relay continues with the second, which forwards to the real database.
     let servers = [&fixture.rds, &primary];
     let hosts = servers.map(|server| format!("127.0.0.1:{}", server.port));
     let name = database.name();
@@ -339,6 +350,7 @@ async fn sql_and_replication_connections_log_in_with_a_token_for_each_host() {
                 token.starts_with(&format!("{host}/?Action=connect&DBUser={name}&")),
                 "{token}"
             );
+            // The startup message consists of NUL-terminated names and values. Only a replication connection has this parameter.
             is_replication_per_login.push(startup.contains("\0replication\0"));
         }
     }
