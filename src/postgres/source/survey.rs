@@ -40,7 +40,8 @@ struct SurveyJob {
 }
 
 impl Surveys {
-    /// `changed` is notified of new outcomes. A survey fails if the server has restarted since `server_run` was read.
+    /// Creates an empty set of surveys, which notify `changed` of new outcomes. `server_run` identifies the server and its last
+    /// start, so that a survey fails after a restart or a failover.
     pub fn new(
         settings: &Settings,
         application_name: &str,
@@ -58,8 +59,10 @@ impl Surveys {
     }
 
     /// Starts or continues the `wanted` surveys, cancels all others, and returns the outcomes so far. A survey starts over if
-    /// its table has changed.
-    /// A goal says whether to find the end of a backfill, or to list the rows of a table that cannot be backfilled.
+    /// its table has changed, or some time after it has failed.
+    ///
+    /// Each [`SurveyGoal`] says whether to measure the range of rows for a backfill, or only to list the unprocessed rows of a table
+    /// that cannot be backfilled. `state` is the relay's stored state, which defines the unprocessed rows.
     pub fn sync(
         &mut self,
         state: &State,

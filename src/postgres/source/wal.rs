@@ -56,7 +56,8 @@ use crate::relay::source::{Batch, Health};
 /// ahead of a busy relay.
 const BATCH_CHANNEL_CAPACITY: usize = 32;
 
-/// If the reader has not run for this long, nothing is sent until it has checked its connection.
+/// If the reader's thread has not run for this long, for example because the process was suspended, another instance may have taken
+/// the slot. No event is then sent until the reader has found its connection still open.
 const MAX_READER_PAUSE: Duration = Duration::from_secs(2);
 
 /// The inputs of a streaming session: the server, the slot and the tables to read.
@@ -74,7 +75,8 @@ pub struct Subscription {
     pub required_columns: HashMap<TableName, Vec<String>>,
     /// Maps each partition of a configured table to that table.
     pub partitions: HashMap<TableName, TableName>,
-    /// The names of the configured tables at the start, by OID. It is filled only in sessions that end when a table is renamed.
+    /// The names of the configured tables at the start, by OID, against which a rename is detected. It is empty if the session
+    /// stores no progress.
     pub table_names: HashMap<u32, TableName>,
     /// How often the guard checks the catalog while nothing else requires a check.
     pub check_interval: Duration,
@@ -96,7 +98,7 @@ impl Subscription {
         if self.format == StateFormat::V0 { None } else { self.source.slot.as_deref() }
     }
 
-    /// Opens an ordinary connection. Its name must differ from that of the one that holds the slot.
+    /// Opens an ordinary SQL connection. Its `application_name` has a suffix, which distinguishes it from the replication connection.
     async fn connect(&self) -> Result<SqlSession, Failure> {
         connect(&self.settings, &format!("{} guard", self.application_name)).await
     }
@@ -116,7 +118,8 @@ enum ReaderStop {
 pub struct EndedSession {
     /// The server that it read from.
     pub server: Identity,
-    /// Its fencing epoch and the last position that it stored. It is `None` if the session stored no state.
+    /// Its *epoch*, the fencing token that each new session increments, and the last position that it stored. This is `None` if
+    /// the session stored no state.
     pub written: Option<(i64, Lsn)>,
     /// The newest position that it received from the server.
     pub received: Lsn,
@@ -124,8 +127,9 @@ pub struct EndedSession {
     pub last_event_end: Lsn,
     /// The commit LSN of the transaction with a row that the server cannot send, if that ended the session.
     pub unsendable: Option<Lsn>,
+    /// How many consecutive sessions, up to this one, timed out waiting for the walsender.
     pub timeouts: TimeoutHistory,
-    /// Whether it was using pgoutput protocol 1, or was about to fall back to it.
+    /// Whether it was using pgoutput protocol 1, or was about to fall back to that from protocol 2, which streams large transactions.
     pub has_fallen_back: bool,
 }
 
@@ -231,8 +235,11 @@ impl Wal {
 
     /// Starts the guard on `session`. Until then, the reader of a session with stored state passes on no row.
     ///
-    /// `owned` is `None` if the session stores no state. It has the right to write the state, the catalog that the state
-    /// reflects, and the events of an earlier backfill that the slot may stream again.
+    /// `owned` is `None` if the session stores no state. Otherwise it consists of:
+    ///
+    /// - the handle through which this session writes the stored state;
+    /// - the description of the outbox tables from which that state was derived;
+    /// - the events that an earlier backfill has settled, and that the slot may stream again.
     pub fn start_guard(
         &mut self,
         session: SqlSession,
@@ -240,7 +247,8 @@ impl Wal {
     ) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
         if let Some((owner, ..)) = &owned {
-            // Share the record of receipts that could not be stored, whose rows must be exempted from the audit.
+            // Let the reader see whether any receipts could not be stored. It signals that in its tagged positions, so that the next
+            // session exempts their rows from the audit.
             self.link.discarded_receipts.get_or_init(|| owner.discarded_receipts.clone());
         }
 
@@ -274,6 +282,7 @@ impl Wal {
         });
     }
 
+    /// Returns the source's status for the core, from the guard's latest permit and the reader's latest report.
     pub fn health(&self) -> Health {
         let permit = Arc::clone(&self.link.permit.borrow());
         let is_server_silent =
@@ -286,12 +295,14 @@ impl Wal {
         let report = self.link.report.lock();
         Health {
             server_position: report.received.into(),
-            // No position is reported while the publication omits a table, so parking events would free no WAL.
+            // `log` has the end of the WAL and the WAL budget, by which the core decides to park events. It is withheld while the
+            // publication omits a table, because the slot then stands still, and parking would free no WAL.
             log: if permit.coverage_gap.is_none() { *self.link.retained_wal.lock() } else { None },
             gap: permit.coverage_gap.clone(),
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
+            // This is set once the last transaction before the switch to polling has been read.
             is_exhausted: permit.is_exhausted(&report),
             reader_iterations: self.link.reader_iterations.load(Ordering::Relaxed),
         }
@@ -300,7 +311,9 @@ impl Wal {
     /// Returns the time from which the core must stop sending, because another instance may hold the slot by then.
     /// Returns `None` until the reader has first checked its connection.
     pub fn owned_until(&self) -> Option<Now> {
-        let until = (*self.link.alive_at.lock())? + MAX_READER_PAUSE;
+        let last_known_to_hold_slot = (*self.link.alive_at.lock())?;
+        let until = last_known_to_hold_slot + MAX_READER_PAUSE;
+        // A `Now` is a point in time on both the monotonic and the wall clock. The contact deadline limits only the monotonic one.
         let instant =
             self.contact_deadline().map_or(until.instant, |deadline| deadline.min(until.instant));
         Some(Now { instant, ..until })

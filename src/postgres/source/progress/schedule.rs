@@ -40,8 +40,10 @@ impl Schedule {
         self.routine_request.is_some()
     }
 
-    /// Returns when the next check is due, or `None` while `checked_at` is unset. `interval` applies to an idle relay.
-    /// `is_busy` says that there will soon be something to store, which calls for the pace of routine checks.
+    /// Returns when the next check is due, or `None` during a check or a reconnect.
+    ///
+    /// `interval` is the time between the periodic checks of an idle relay. `is_busy` says that there will soon be progress to
+    /// store, and periodic checks then run as often as routine ones.
     pub(super) fn next_check(
         &self,
         interval: Duration,
@@ -52,6 +54,7 @@ impl Schedule {
         // A check costs more with more tables. Pausing a millisecond per table keeps the load on the server constant.
         let pause = Duration::from_millis(table_count as u64).max(ROUTINE_PAUSE);
         let periodic = checked_at + if is_busy { pause } else { interval };
+        // A routine request waits for a whole pause, so that one check also serves the requests that arrive meanwhile.
         let routine = self.routine_request.map(|at| at.max(checked_at) + pause);
         let immediate = self.has_immediate_request.then(|| checked_at + MIN_PAUSE);
         [Some(periodic), routine, immediate].into_iter().flatten().min()

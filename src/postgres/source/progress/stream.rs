@@ -1,5 +1,7 @@
 //! Tracks the positions of a replication stream for the WAL reader, and applies the tracker's permit to each message.
 //!
+//! It ensures that no row overtakes one that the slot has missed, and that the slot is told only what the permit allows.
+//!
 //! | Term | Meaning |
 //! |---|---|
 //! | Check | One run of the tracker's queries, which read the catalog, verify the publication and update the permit |
@@ -7,7 +9,8 @@
 //! | Held, watched | A held table's rows wait for a backfill. A watched table is pinned, but keeps streaming |
 //! | Idle position | The position of a keepalive that arrived between transactions |
 //! | Overlap | The events that a backfill has settled, and that the slot may stream again |
-//! | Rewind | Sending an old row after its table's backfill. The state must first store a *stage*, which says whether to repeat the backfill |
+//! | Rewind | Sending a streamed row that its table's backfill has already passed, which takes the row's key back to an old event |
+//! | Stage | The stored record of a rewind, which says whether the backfill must be repeated. It is stored before the row is sent |
 //! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
 //! | Digest | A hash of an event, by which a streamed row is matched with one that was read from the table |
 
@@ -35,7 +38,7 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct StreamState {
     permit: Arc<Permit>,
-    /// The reader's positions and findings, which it shares with the tracker.
+    /// What the reader tells the tracker: its positions, and whether it is blocked.
     report: StreamReport,
     /// The most urgent check that was requested since the last report.
     request: Option<Urgency>,
@@ -76,7 +79,7 @@ impl StreamState {
         self.permit = permit;
     }
 
-    /// Copies the report into `shared`, which the tracker reads, and keeps the digests that it has not taken yet.
+    /// Copies the report into `shared`, which the tracker reads. Digests in `shared` that the tracker has not taken yet are kept.
     /// Returns the urgency of the check that the caller must request, if any.
     pub fn share_report(&mut self, shared: &mut StreamReport) -> Option<Urgency> {
         let mut digests = std::mem::take(&mut shared.watched_digests);
@@ -86,6 +89,7 @@ impl StreamState {
         self.request.take()
     }
 
+    /// Returns the latest position that the server has sent.
     pub fn received(&self) -> Lsn {
         self.report.received
     }
@@ -122,6 +126,7 @@ impl StreamState {
 
     /// Handles a Relation message. PostgreSQL repeats it when the table or its publication has changed, so a check is needed.
     pub fn on_relation(&mut self, relation: u32) {
+        // A session without stored state cannot backfill, so its rows never wait at the gate.
         if self.permit.has_state && !sabotage::active(Fault::SkipGate) {
             self.unchecked.insert(relation);
         }
@@ -145,14 +150,16 @@ impl StreamState {
         transaction: &Transaction,
     ) -> Option<(u32, GapStage)> {
         // `closed_gaps` has each relation's latest backfill, for as long as the slot may stream its rows again.
-        let gap = self.permit.closed_gaps.get(&relation)?;
+        let backfill = self.permit.closed_gaps.get(&relation)?;
+        // The stream has 32-bit transaction IDs, which the snapshot of the last check extends to 64 bits.
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
-        let stage = gap.next_stage(snapshot.widen_xid(transaction.xid))?;
-        // If the backfill was nested in the overlap of another, even a row with a known digest may be sent.
-        let is_sent = !self.permit.held.contains(&relation)
+        let stage = backfill.next_stage(snapshot.widen_xid(transaction.xid))?;
+        // An event that is found in the overlap is normally suppressed. That is not certain if the backfill is *nested*, which means
+        // that it began before the slot had passed an earlier backfill: the keys that were rewound then are no longer suppressed.
+        let may_be_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
-            && (gap.is_nested || !self.overlap.contains(event));
-        is_sent.then_some((gap.oid, stage))
+            && (backfill.is_nested || !self.overlap.contains(event));
+        may_be_sent.then_some((backfill.oid, stage))
     }
 
     /// Returns whether a row passes the gate: the catalog was checked after its transaction, its relation is not held, and
@@ -165,6 +172,8 @@ impl StreamState {
         transaction: &Transaction,
     ) -> bool {
         let blocked_since = *self.report.blocked_since.get_or_insert(now);
+        // A check came after the transaction if its snapshot sees the commit. If the commit stays invisible, any check that began
+        // after the timeout is accepted instead.
         let is_checked =
             self.permit.catalog_check.as_ref().is_some_and(|(snapshot, check_began)| {
                 snapshot.sees(snapshot.widen_xid(transaction.xid))
@@ -186,7 +195,7 @@ impl StreamState {
         is_admitted
     }
 
-    /// Whether an admitted row has another table name than the catalog. The name is part of its ordering key.
+    /// Whether the table name in a row's `shape` differs from the table's current name. The name is part of the ordering key.
     pub fn has_stale_name(&self, relation: u32, shape: &Shape) -> bool {
         let table = self.permit.catalog.as_ref().and_then(|catalog| catalog.tables.get(&relation));
         table.is_some_and(|table| {
@@ -201,6 +210,7 @@ impl StreamState {
         event: OutboxEvent,
         commit_lsn: Lsn,
     ) -> Option<Change> {
+        // The tracker unpins a watched table if these digests show that the slot has streamed all its unprocessed rows.
         if self.permit.watched.contains(&relation) {
             self.report.watched_digests.push(digest(&event));
         }
@@ -216,15 +226,18 @@ impl StreamState {
         is_new.then_some(position)
     }
 
-    /// The position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
+    /// Returns the position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
     /// what this connection has received, since the server would believe it and skip events.
-    /// `lacks_receipts` says that receipts were discarded, and that the stored state does not record that yet.
+    ///
+    /// `lacks_receipts` says that some receipts could not be written, and that the stored state does not record their loss yet.
+    /// A tagged position is then 2 bytes short instead of 1, which tells the next session about the loss.
     pub fn flush_position(&mut self, confirmed: Lsn, lacks_receipts: bool) -> Lsn {
-        // Until a check has verified the slot after a reconnect, report zero, which the server ignores. Any other position
-        // could move a replaced slot back, and so hide the replacement.
+        // Another client may have recreated the slot during a reconnect. Until a check has ruled that out, report zero, which the
+        // server ignores. Any other position could move the new slot back to where the old one was, and so hide the replacement.
         if !self.is_connection_verified() {
             return Lsn::ZERO;
         }
+        // The position stands still while the publication omits something that the relay needs.
         if self.permit.coverage_gap.is_some() {
             return self.flushed;
         }
@@ -238,6 +251,7 @@ impl StreamState {
         allowed.unwrap_or(self.permit.stored).max(self.flushed)
     }
 
+    /// Returns the latest position that was reported to the server.
     pub fn flushed(&self) -> Lsn {
         self.flushed
     }
@@ -246,6 +260,7 @@ impl StreamState {
         self.flushed = self.flushed.max(position);
     }
 
+    /// Records an idle position, and requests the check that must precede its confirmation.
     fn note_idle(&mut self, position: Lsn) {
         self.report.idle_position = self.report.idle_position.max(position);
         self.request_check(Urgency::Routine);
@@ -267,6 +282,7 @@ mod tests {
         StreamState::new(Lsn::ZERO, Protocol::V1, Arc::new(Permit::new(has_state, drain_end)))
     }
 
+    /// Lets a test edit the permit as the tracker would. `covered_until` is how far a check has verified the publication.
     fn permit(stream: &mut StreamState) -> &mut Permit {
         Arc::make_mut(&mut stream.permit)
     }
@@ -280,12 +296,13 @@ mod tests {
         let stream = &mut stream();
         stream.on_keepalive(Lsn::new(50), IN_TRANSACTION);
 
-        // Before the barrier, only stored positions are reported. From there on, others are *tagged*: reported a byte short.
+        // The barrier is the position of the tracker's last write of pins. Before it, nothing beyond the stored position is
+        // reported, so 40 becomes 32. From the barrier on, such a position is tagged instead, so 48 becomes 47.
         permit(stream).barrier = Lsn::new(48);
         permit(stream).stored = Lsn::new(32);
         assert_eq!([24, 40, 48].map(|at| flush(stream, at)), [24, 32, 47]);
 
-        // The barrier does not apply if the state cannot be written.
+        // The barrier does not apply if the state cannot be written, so 40 is tagged too.
         permit(stream).is_unwritable = true;
         assert_eq!(flush(stream, 40), 39);
 

@@ -3,9 +3,11 @@
 //! The usual result is the *target* of a backfill: a snapshot, and a range of the *order column*, which is the table's
 //! identity or serial column. It takes three steps:
 //!
-//! 1. Wait for the table's current writers. A row inserted before the publication covered it reaches no slot.
+//! 1. Wait for the table's current writers. A row that they inserted before the publication covered the table reaches no slot, so the
+//!    backfill must see it.
 //! 2. Take a snapshot and the range of the order column.
-//! 3. Wait for the writers again, so that no row within the range commits behind the backfill's cursor.
+//! 3. Wait for the writers again, so that no row within the range commits after the backfill has read past it. Then measure once
+//!    more, to include the rows that these writers have added below the range.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +43,7 @@ pub enum SurveyOutcome {
     Failed(Failure, Instant),
     Target(BackfillTarget),
     /// The unprocessed rows have these `digests`, and were committed before `end`. If the slot streams them all, the table
-    /// reaches `progress` without a backfill.
+    /// needs no backfill, and its stored progress becomes `progress`, the snapshot that was taken just before the rows were listed.
     Inventory {
         progress: Progress,
         end: Lsn,
@@ -51,6 +53,7 @@ pub enum SurveyOutcome {
     TooManyRows,
 }
 
+/// Says which rows of which table a survey measures.
 #[derive(Debug)]
 pub struct SurveyRequest {
     pub table: Arc<Table>,
@@ -61,6 +64,7 @@ pub struct SurveyRequest {
     pub uses_status_column: bool,
 }
 
+/// The state of one survey. It is in step 1 or 2 while `target` is `None`, and in step 3 afterwards.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// The writers that the survey waits for, and since when. It is `None` until a wait begins.
@@ -120,9 +124,11 @@ impl SurveyRequest {
         }
     }
 
-    /// Whether the backfill may also send the later, processed rows of each key. It does so if an update may have made an
-    /// old row look unprocessed, so that the key still ends on its newest event. That needs a reliable order column.
-    /// The sabotage backfills the updated row without those later rows.
+    /// Whether the backfill may also send the processed rows that follow an unprocessed row of the same key.
+    ///
+    /// An update gives an old row a new `xmin`, which can make it look unprocessed. If that row were sent alone, as it is under the
+    /// sabotage, consumers would receive an old event last. Finding the later rows needs an order column that follows the order of
+    /// the inserts. A table with a status column is not affected, because `xmin` does not decide what is processed there.
     pub fn may_repeat_keys(&self) -> bool {
         !self.uses_status_column
             && self.table.order_column.is_some()
@@ -134,7 +140,8 @@ impl SurveyRequest {
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         let ours = &self.table;
         let theirs = &other.table;
-        // The fingerprint changes with the table's publication, and the column number when the order column is replaced.
+        // The fingerprint summarizes the catalog rows that put the table in the publication, so it changes when they do. The
+        // `attnum` of the order column changes when that column is replaced.
         (self.goal, &self.unprocessed_condition) == (other.goal, &other.unprocessed_condition)
             && (&ours.name, &ours.fingerprint, ours.order_attnum())
                 == (&theirs.name, &theirs.fingerprint, theirs.order_attnum())
@@ -155,9 +162,9 @@ impl Survey {
         writers.update(table, current);
 
         let mut blocker = writers.blocker(table);
-        let skip_wait =
+        let sabotage_that_skips_wait =
             if self.target.is_some() { Fault::SkipSecondWait } else { Fault::SkipFirstWait };
-        if blocker.is_some() && sabotage::active(skip_wait) {
+        if blocker.is_some() && sabotage::active(sabotage_that_skips_wait) {
             blocker = None;
         }
         match (blocker, request.goal) {
@@ -170,7 +177,8 @@ impl Survey {
         }
     }
 
-    /// Handles a measurement. The first starts the second wait, unless it found no rows. The second completes the target.
+    /// Handles a measurement. The one in step 2 starts the second wait, or ends the survey if it found no rows. The one in step 3
+    /// completes the target.
     pub fn on_measured(&mut self, found: BackfillTarget) -> SurveyOutcome {
         let Some(target) = self.target.take() else {
             if found.is_empty() {
@@ -187,7 +195,7 @@ impl Survey {
             range: target.range.map(|(first, last)| (first.min(lowest), last)),
             // This says whether some rows to send have no value in the order column.
             has_unordered: found.has_unordered || target.has_unordered,
-            // This transaction ID follows those of all transactions that can have inserted a row within the range.
+            // Every transaction that can have inserted a row within the range has an ID below this one.
             writers_before: found.writers_before,
             ..target
         })

@@ -23,7 +23,8 @@ struct UnprocessedRange {
     is_same_table: bool,
     /// The statement's snapshot, which becomes the table's progress after the backfill.
     progress: Progress,
-    /// The rows whose status is neither `unsent` nor `sent`, if the table was read by its status column.
+    /// The rows whose status is neither the configured `unsent` nor the `sent` value, such as `RETRY`. It is `None` unless a status
+    /// column defines which rows are processed.
     leftovers: Option<Leftovers>,
     /// The lowest value of the order column to send.
     first: Option<i64>,
@@ -32,16 +33,20 @@ struct UnprocessedRange {
     /// Whether the order column is NULL in some row.
     has_unordered: bool,
     count: u64,
-    /// Whether the backfill also sends the later, processed rows of each key. An update can make an old row without a
-    /// transaction ID (`xid`) look unprocessed, and its key must still end on its newest event.
+    /// Whether the backfill *repeats keys*: after an unprocessed row, it also sends the later, processed rows of the same key.
+    /// A row that has no transaction ID in an `xid` column is dated by its `xmin`, so an update can make an old row look
+    /// unprocessed. If that row were sent alone, consumers would receive an old event last.
     repeats_keys: bool,
 }
 
-/// A backfill with more unprocessed rows does not repeat keys, because each of its pages could aggregate all those rows.
+/// A backfill with more unprocessed rows than this does not repeat keys. To find the keys to repeat, the query of each page may
+/// have to aggregate all unprocessed rows, which would take too long.
 const MAX_REPEATING_ROWS: u32 = 200_000;
 /// An inventory must fit into one page of this size. The large values of an event are not read.
 const INVENTORY_LIMITS: PageLimits =
     PageLimits { rows: 5000, bytes: 8 << 20, max_event_bytes: MAX_KEPT_VALUE_BYTES };
+/// The statement timeout of an inventory, which may have to scan the whole table.
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 impl SurveyRequest {
     /// Measures the target. It uses one statement, so that the range includes every row that the snapshot sees.
@@ -55,6 +60,7 @@ impl SurveyRequest {
         let leftovers =
             if self.uses_status_column { Leftovers::sql(table) } else { "NULL".to_owned() };
         let xid = table.xid_and_order_sql().map_or("NULL".to_owned(), |(xid, _)| xid);
+        // Keys are repeated if the table allows it, the rows are few enough, and some row has an order value but no `xid`.
         let repeats_keys = format!(
             "({} AND count(*) <= {MAX_REPEATING_ROWS} AND bool_or({xid} IS NULL AND {order} IS NOT NULL)) IS TRUE",
             self.may_repeat_keys()
@@ -90,28 +96,31 @@ impl SurveyRequest {
         })
     }
 
+    /// Lists the hashes of the unprocessed rows, or returns [`SurveyOutcome::TooManyRows`] if they do not fit into one page.
     pub(super) async fn take_inventory(
         &self,
         session: &SqlSession,
         server_run: &ServerRun,
     ) -> Result<SurveyOutcome, Failure> {
         let progress = Progress::now(session).await?;
-        // The order does not matter. A row's identity serves only to mark it, which an inventory does not do.
+        // A page needs a sort key for each row, but an inventory may have any order.
+        let sort_key = "row_number() OVER ()";
+        // A page can also select a value by which a row is found again to set its status column. An inventory sets none.
         let row_identity = None;
         let rows = format!(
             "{} WHERE {} LIMIT {}",
-            select_rows_sql(&self.table, "row_number() OVER ()", row_identity),
+            select_rows_sql(&self.table, sort_key, row_identity),
             self.unprocessed_condition,
             INVENTORY_LIMITS.rows
         );
-        let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
+        let statement_limits = Limits::PAGE.with_statement(INVENTORY_TIMEOUT);
         let query = PageQuery { statement_limits, ..PageQuery::new(rows) };
         let page = query.read(session, &self.table, Some(server_run), INVENTORY_LIMITS).await?;
         if page.continues_after(INVENTORY_LIMITS).is_some() {
             return Ok(SurveyOutcome::TooManyRows);
         }
 
-        // The slot streams these rows before `end`, if at all. Without rows, there is nothing to wait for, so it is zero.
+        // The slot streams these rows before `end`, if at all. Without rows, there is nothing to wait for, so `end` is LSN 0.
         let end = if page.rows.is_empty() {
             Default::default()
         } else {

@@ -1,5 +1,7 @@
 //! Runs a batch of *surveys* on one connection. A survey waits for the transactions that write to a table, and then
 //! measures the rows to backfill. Each table proceeds as soon as its own writers have ended.
+//!
+//! The *requester*, [`Surveys`](super::Surveys), spawns one such task for each batch, and reads the outcomes from the shared jobs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +87,7 @@ impl SurveyRunner {
 }
 
 impl RunningSurvey {
+    /// Runs the survey's next step, and returns its outcome so far. `writers` are the current writers of all tables.
     async fn step(
         &mut self,
         session: &SqlSession,

@@ -22,8 +22,17 @@ pub(super) struct ContactDeadlines {
 pub(super) struct ServerContact {
     /// When the last response arrived on the SQL connection.
     response: Option<Instant>,
-    /// When the server sent the last replication data that was read: estimated by our clock, and in microseconds by its own.
-    data: Option<(Instant, i64)>,
+    /// When the server sent the last replication data that was read.
+    data: Option<SendTime>,
+}
+
+/// When the server sent a replication message.
+#[derive(Clone, Copy, Debug)]
+struct SendTime {
+    /// The estimated time by the relay's clock.
+    local: Instant,
+    /// The message's timestamp, which is by the server's clock.
+    server_micros: i64,
 }
 
 impl ServerContact {
@@ -35,14 +44,14 @@ impl ServerContact {
     /// the time of contact advances only as much as that timestamp has, and never beyond `now`.
     pub(super) fn on_data(&mut self, sent_micros: i64, now: Instant) {
         let sent_at = match self.data {
-            Some((previous_at, previous_micros)) => {
+            Some(previous) => {
                 let elapsed_micros =
-                    sent_micros.saturating_sub(previous_micros).try_into().unwrap_or(0);
-                (previous_at + Duration::from_micros(elapsed_micros)).min(now)
+                    sent_micros.saturating_sub(previous.server_micros).try_into().unwrap_or(0);
+                (previous.local + Duration::from_micros(elapsed_micros)).min(now)
             }
             None => now,
         };
-        self.data = Some((sent_at, sent_micros));
+        self.data = Some(SendTime { local: sent_at, server_micros: sent_micros });
     }
 
     /// Returns `None` if the server never times the connection out, or if no query has run yet.
@@ -51,7 +60,7 @@ impl ServerContact {
             return None;
         }
         let response = self.response?;
-        let last_contact = self.data.map_or(response, |(sent_at, _)| sent_at.max(response));
+        let last_contact = self.data.map_or(response, |sent| sent.local.max(response));
         let max_silence = (wal_sender_timeout / 2).max(MIN_SILENCE);
         Some(ContactDeadlines {
             query_at: last_contact + max_silence / 2,
@@ -75,7 +84,8 @@ mod tests {
         contact.on_response(start);
 
         // All times are seconds, and `sent` is by the server's clock. The deadline is 30 s after the last contact. The second
-        // message was buffered: it is read 19 s after the first, but counts as only 2 s later.
+        // message was buffered: it is read 19 s after the first, but counts as only 2 s later. The third was sent 22 s after
+        // the second, and counts as contact at 25 s. The fourth has a timestamp far ahead, so it counts from when it is read.
         for (sent, read, expected) in [(500, 1, 31), (502, 20, 33), (524, 25, 55), (900, 26, 56)] {
             contact.on_data(sent * 1_000_000, at(read));
             assert_eq!(deadline(&contact), at(expected));

@@ -101,7 +101,8 @@ impl Feedback {
         self.reply_requested_at = self.reply_requested_at.map(|requested_at| requested_at.max(at));
     }
 
-    /// Whether the outstanding reply is overdue, for a stream that has reached `position`.
+    /// Whether the outstanding reply is overdue, for a stream that has reached `position`. `earlier` counts the timeouts of the
+    /// preceding sessions, which extend this one's.
     pub(super) fn has_timed_out(
         &self,
         earlier: TimeoutHistory,
@@ -162,9 +163,10 @@ mod tests {
     #[test]
     fn a_silent_server_is_asked_well_within_its_timeout() {
         let now = Instant::now();
-        let feedback = Feedback::new(2 * SECOND, now);
+        let wal_sender_timeout = 2 * SECOND;
+        let feedback = Feedback::new(wal_sender_timeout, now);
         assert_eq!(
-            feedback.due(NO_UPDATE, now + SECOND / 2),
+            feedback.due(NO_UPDATE, now + wal_sender_timeout / 4),
             DueFeedback::Report { request_reply: true }
         );
     }
@@ -174,6 +176,7 @@ mod tests {
         let now = Instant::now();
         let mut feedback = Feedback::new(20 * SECOND, now);
         feedback.on_report_sent(REPLY_REQUESTED, now + 5 * SECOND);
+        // The timeout of 20 s counts from the request at 5 s.
         assert!(!is_timed_out(&feedback, now + 24 * SECOND));
         assert!(is_timed_out(&feedback, now + 25 * SECOND));
         feedback.on_received(now + 24 * SECOND);

@@ -5,7 +5,8 @@
 //! transaction that provably has no events. For any other, the reader *falls back*: it reconnects with protocol 1.
 //!
 //! The proof needs empty blocks and a *stable* catalog: the tracker's periodic *checks* must have found the same tables
-//! and publication from before the transaction until after its commit.
+//! and publication from before the transaction until after its commit. Each check gives the reader a new `permit`. While the reader
+//! waits for one, it is *blocked*, and says so in the `report` that it shares with the tracker.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// How long to wait until a check's snapshot sees a commit. A synchronous standby can delay that by seconds after a bulk job.
 const COMMIT_VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bounds `rolled_back`. A transaction that `origin: none` excludes may end without a message, which leaks its entry.
+/// Limits the size of [`Blocks::rolled_back`]. With the setting `origin: none`, the server may send neither a commit nor an abort
+/// for a transaction that has a replication origin, so that its ID is never removed.
 const MAX_ROLLED_BACK_XIDS: usize = 1000;
 
 /// The state of the blocks on one replication connection.
@@ -35,7 +37,9 @@ pub(super) struct Blocks {
 
 /// The decision about one message of a streamed transaction.
 enum Verdict {
+    /// The message cannot hide an event, so the reader drops it.
     Discard,
+    /// The reader waits for the tracker's next check, and then decides again.
     AwaitCheck,
     /// The reader falls back, and logs this reason.
     Reread(&'static str),
@@ -75,6 +79,7 @@ impl StreamState {
         self.report.blocked_since.is_none()
     }
 
+    /// Records that the reader must reconnect with protocol 1, and logs `reason`.
     pub fn fall_back(&mut self, reason: &str) {
         info!(reason, "falling back to pgoutput protocol 1");
         self.blocks.needs_fallback = true;
@@ -86,7 +91,8 @@ impl StreamState {
         if self.blocks.needs_fallback {
             return Some(Protocol::V1);
         }
-        // The tracker's permission to end a fallback names the connection by its count of reconnects.
+        // The tracker allows the return to protocol 2 for one connection only, which it identifies by the number of reconnects so
+        // far. An old permit therefore cannot end a later fallback.
         (self.permit.end_fallback_at_reconnects == Some(self.report.reconnects))
             .then_some(Protocol::V2)
     }
@@ -108,6 +114,7 @@ impl StreamState {
         self.is_connection_verified()
     }
 
+    /// Whether a check has found the slot unchanged since the last reconnect. This always holds for the first connection.
     pub(super) fn is_connection_verified(&self) -> bool {
         self.permit.verified_reconnects == self.report.reconnects
     }
@@ -129,8 +136,9 @@ impl StreamState {
             Streamed::Commit { xid, .. } => (xid, true),
         };
 
-        // `stable` is the period in which the catalog has not changed. The transactions from its `first_xid` on began within
-        // it. It `can_hide_changes` if a table or partition could be created and dropped between two checks.
+        // `stable` describes the period in which the checks have found no change of the catalog. The transactions with IDs from
+        // `stable.first_xid` on began within that period. `stable.can_hide_changes` is set if an outbox table or partition could
+        // still have been created and dropped unnoticed between two checks.
         let (Some(stable), Some((snapshot, checked_at))) =
             (self.permit.stable_catalog, &self.permit.catalog_check)
         else {
@@ -145,10 +153,11 @@ impl StreamState {
                 "the outbox tables or the publication may have changed during a large transaction",
             )
         } else if stable.can_hide_changes && self.blocks.rolled_back.contains(&xid) {
-            // If a partition or table was added unnoticed during that savepoint, protocol 2 may omit its later rows.
+            // If a partition or table was added during a savepoint that was rolled back, protocol 2 may omit its later rows.
             Verdict::Reread("a large transaction has rolled back a savepoint")
         } else if !is_commit || snapshot.sees(full_xid) || sabotage::active(Fault::SkipCommitCheck)
         {
+            // Only a commit must wait for a check that sees it, which proves that the catalog was stable to the end.
             Verdict::Discard
         } else if *checked_at < blocked_since + COMMIT_VISIBILITY_TIMEOUT {
             Verdict::AwaitCheck
@@ -166,6 +175,7 @@ impl StreamState {
             }
             Streamed::Content => {}
             Streamed::Stop => self.blocks.is_open = false,
+            // Different IDs mean that only a savepoint was rolled back, and the transaction continues.
             Streamed::Abort { xid, subxid } if xid != subxid => {
                 self.blocks.rolled_back.insert(xid);
             }
