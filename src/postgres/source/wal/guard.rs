@@ -50,8 +50,11 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// `owned` is `None` if the session stores no state. It has the right to write the state, the catalog that the state
-    /// reflects, and the events of an earlier backfill that the slot may stream again.
+    /// Creates the guard and issues the first permit. `owned` is `None` if the session stores no state. Otherwise it consists of:
+    ///
+    /// - the handle through which this session writes the stored state;
+    /// - the description of the outbox tables from which that state was derived;
+    /// - the events that an earlier backfill has settled, and that the slot may stream again.
     pub(super) fn new(
         subscription: Arc<Subscription>,
         link: Arc<Link>,
@@ -77,9 +80,11 @@ impl Guard {
         // The tracker gets a copy of the state, and the query runner gets the right to write it.
         let split = |(owner, catalog, overlap): (StateOwner, Catalog, BackfillOverlap)| {
             let state = owner.state().clone();
+            // These are the transactions in which the relay wrote its state, which the tracker must not mistake for new outbox rows.
             let own_transactions = owner.transactions().clone();
             // Surveys measure backfills in the background, and request a check through this signal.
             let changed = Arc::clone(&link.immediate_check);
+            // `server_run` identifies the server's last start, so that a survey fails after a restart or a failover.
             let surveys =
                 Surveys::new(settings, application_name, &owner.holder.server_run, changed);
             (OwnedState { state, own_transactions, catalog, overlap }, (owner, surveys))
@@ -121,7 +126,8 @@ impl Guard {
         }
     }
 
-    /// Runs checks, and renews or replaces the connection as needed. It returns only if the session has lost its right to write.
+    /// Runs checks, and renews or replaces the connection as needed. It returns only if the session is *fenced*: it may no longer
+    /// write the state, because another session has taken over or the server has restarted.
     async fn run_until_fenced(&mut self, mut session: SqlSession) {
         loop {
             match self.check_until_renewal(&session).await {
@@ -136,8 +142,9 @@ impl Guard {
                         session = renewed;
                         continue;
                     }
-                    // Keep the old connection: the reader depends on the checks, and a full server would not provide another.
+                    // The login failed, for example at `max_connections`. Keep the old connection, because the reader needs the checks.
                     Err(failure) if failure.error_code() != Some(CANNOT_CONNECT_NOW) => continue,
+                    // The server is shutting down.
                     Err(_) => {}
                 },
             }
@@ -160,7 +167,7 @@ impl Guard {
             tokio::select! {
                 failure = session.closed() => return Err(failure),
                 result = self.check(session) => if let Err(failure) = result {
-                    // The query would probably fail on the next connection too, so pause before the retry.
+                    // The query would probably fail on the next connection too, so pause first. A fenced session does not retry.
                     sleep(if StateOwner::is_fenced(&failure) { Duration::ZERO } else { RETRY_DELAY }).await;
                     return Err(failure);
                 },
@@ -192,8 +199,11 @@ impl Guard {
         }
     }
 
-    /// Runs the check that is due, if any. In the same round trip, it first probes whether the walsender counts as a
-    /// synchronous standby, whether it is busy if it owes a reply, and where the WAL ends.
+    /// Runs the check that is due, if any. In the same round trip, it first finds out three things for the reader and the relay:
+    ///
+    /// - whether `synchronous_standby_names` matches the relay, which must then disconnect;
+    /// - where the WAL ends, to compare the slot's lag with the WAL budget;
+    /// - whether a walsender that has not answered the reader is busy decoding, which extends the reader's timeout.
     async fn check(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.effects.query.is_none() {
             return Ok(());
@@ -226,8 +236,8 @@ impl Guard {
         let now = Instant::now();
         let confirmed = self.confirmed.borrow().lsn();
         // The relay sends events only while it has recent contact with the server, because a standby instance could otherwise
-        // have the slot. A refusal during a shutdown counts as contact, as no standby can connect either. That of a full
-        // server does not.
+        // have the slot. A login that is refused because of a shutdown counts as contact, since no standby can connect either.
+        // Any other refusal, such as at `max_connections`, does not count.
         let is_contact = match &input {
             Input::Failed(failure) => failure.error_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
@@ -245,6 +255,7 @@ impl Guard {
             self.link.permit.send_replace(permit);
         }
         if std::mem::take(&mut self.effects.has_written_state) {
+            // Wake the background task that waits for newly processed rows.
             self.link.rows_processed.notify_one();
         }
     }
@@ -258,9 +269,10 @@ impl Guard {
                     return session;
                 }
                 Err(failure) => {
-                    // A server that is starting up refuses with the same code, but it would not have our replication connection.
-                    let is_new = self.link.shutting_down_since.borrow().is_none();
-                    if is_new && failure.error_code() == Some(CANNOT_CONNECT_NOW) {
+                    // A server that is starting up refuses with the same code. However, a restart would have ended the replication
+                    // connection, and with it this session, so here the code means a shutdown.
+                    let is_unreported = self.link.shutting_down_since.borrow().is_none();
+                    if is_unreported && failure.error_code() == Some(CANNOT_CONNECT_NOW) {
                         warn!("the server is shutting down");
                         self.link.shutting_down_since.send_replace(Some(Instant::now()));
                     }

@@ -29,7 +29,7 @@ pub(super) struct Link {
     pub(super) alive_at: Mutex<Option<Now>>,
     /// The commit LSN of the transaction with a row that the server cannot send, if that ended the stream.
     pub(super) unsendable_commit: OnceLock<Lsn>,
-    /// The walsender's process ID while it owes a reply.
+    /// The walsender's process ID while the reader waits for its reply to a status update, and otherwise `None`.
     pub(super) silent_walsender: Mutex<Option<i32>>,
     /// Whether the reader timed out waiting for a reply.
     pub(super) has_timed_out: AtomicBool,
@@ -38,9 +38,10 @@ pub(super) struct Link {
     pub(super) permit: watch::Sender<Arc<Permit>>,
     /// The end of the WAL and the WAL budget. It is `None` if there is no budget, or no sample yet.
     pub(super) retained_wal: Mutex<Option<RetainedLog>>,
-    /// When a query last showed that `silent_walsender` was busy.
+    /// The time of the guard's latest query, if it showed that `silent_walsender` was busy decoding. This extends the reader's timeout.
     pub(super) walsender_busy_at: Mutex<Option<Instant>>,
-    /// Whether `synchronous_standby_names` matches the relay, whose confirmations would then pass for those of a replica.
+    /// Whether `synchronous_standby_names` matches the relay. The reader then disconnects, because the server would treat a commit
+    /// that the relay has confirmed as safely replicated.
     pub(super) is_synchronous: AtomicBool,
     /// Since when the server has been shutting down, if it is.
     pub(super) shutting_down_since: watch::Sender<Option<Instant>>,
@@ -49,7 +50,8 @@ pub(super) struct Link {
 
     /// When the server was last reachable. Both the reader and the guard update it.
     pub(super) contact: Mutex<ServerContact>,
-    /// The receipts that the store has discarded, and that the state does not record yet. It is set once the session owns the state.
+    /// The receipts that could not be written, and whose loss the stored state does not record yet. The reader signals such a loss in
+    /// its tagged positions. This is set when the guard starts, if the session stores state.
     pub(super) discarded_receipts: OnceLock<DiscardedReceipts>,
 }
 
@@ -78,7 +80,7 @@ impl Link {
             match since {
                 None => changed.await,
                 Some(since) => {
-                    // The guard withdraws its report if it can connect again.
+                    // The guard resets `shutting_down_since` if it can connect again, and the wait then starts over.
                     let has_grace_expired = timeout_at(since + grace, changed).await.is_err();
                     if has_grace_expired {
                         return;

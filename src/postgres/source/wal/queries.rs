@@ -19,8 +19,10 @@ const WRITTEN_ROWS_SQL: &str = "\
 SELECT coalesce(sum(pg_stat_get_tuples_inserted(it) + pg_stat_get_tuples_updated(it)), 0)::bigint
 FROM unnest($1::bigint[]::oid[]) AS it";
 
-/// Samples the slot `$1` and the server's next transaction ID. Running transactions can have IDs beyond the snapshot's
-/// `xmax`, so the query adds `age`, which counts up to the next ID without assigning one.
+/// Samples the slot `$1` and the server's next transaction ID.
+///
+/// `ended` is the snapshot's `xmax`, which is one past the newest transaction that has ended. Running transactions can have higher
+/// IDs. `age` returns the distance from `ended` to the next ID without assigning one, so their sum is the next ID.
 const SLOT_SAMPLE_SQL: &str = "\
 SELECT ended::text::bigint + age(xid(ended)) AS next_xid, pg_current_wal_lsn() AS wal_end,
        confirmed_flush_lsn AS confirmed, restart_lsn AS restart,
@@ -28,8 +30,10 @@ SELECT ended::text::bigint + age(xid(ended)) AS next_xid, pg_current_wal_lsn() A
 FROM pg_snapshot_xmax(pg_current_snapshot()) AS ended
 LEFT JOIN pg_replication_slots ON slot_name = $1::text::name";
 
+/// Runs the tracker's queries for one session.
 #[derive(Debug)]
 pub(super) struct Queries {
+    /// The session's inputs: the server, the slot and the tables to read.
     pub(super) subscription: Arc<Subscription>,
     /// The right to write the stored state, and the background surveys that measure backfills. It is `None` if the session
     /// stores nothing, because its slot is temporary or its state has the legacy format 0.
@@ -74,7 +78,8 @@ impl Queries {
                 Response::Snapshot(snapshot)
             }
             Query::Catalog { current, known } => {
-                // `None` means that `current` is still valid. A new catalog also describes the tables with the `known` OIDs.
+                // A catalog describes the configured tables, and also those with the `known` OIDs, which are in the stored state but may
+                // no longer be configured. The response is `None` if the `current` catalog is still valid.
                 if current.is_stale(session, source).await? {
                     Response::Catalog(Some(Catalog::read(session, source, known).await?))
                 } else {
@@ -83,6 +88,7 @@ impl Queries {
             }
             Query::Survey { state, tables } => {
                 let (_, surveys) = owned?;
+                // This starts or continues the surveys of `tables`, cancels all others, and returns the outcomes so far.
                 Response::Surveys(surveys.sync(&state, tables))
             }
             Query::Slot => {
@@ -96,6 +102,7 @@ impl Queries {
                         .ok_or_else(|| Failure::transient(error_context))?,
                 )
             }
+            // The response is the first thing that the publication omits, or `None` if it covers all tables.
             Query::Coverage => Response::Coverage(
                 verified_coverage(&self.subscription, session).await?.omissions.into_iter().next(),
             ),
@@ -104,6 +111,7 @@ impl Queries {
                 owner.update(session, |state| change.apply(state)).await?;
                 Response::Written {
                     state: owner.state().clone(),
+                    // The tracker needs these to tell the relay's writes of its state from transactions that may have added rows.
                     own_transactions: owner.transactions().clone(),
                 }
             }
@@ -152,6 +160,7 @@ async fn read_coverage(
         tables.iter().map(|table| subscription.required_columns.get(&TableName::from(table)));
     let required_columns: Vec<_> =
         required_columns.map(|columns| columns.cloned().unwrap_or_default()).collect();
+    // If the relay is a shard, these are the row filters that select its share of each table.
     let filters = Catalog::shard_filters(session, source).await?;
     let mut found = coverage(session, source, &tables, &required_columns, &filters).await?;
     // This only improves the error message for each table that does not exist.

@@ -3,6 +3,14 @@
 //! It reads frames, decodes them, and hands batches of changes to the relay. No wait for bytes, for room in the window or
 //! for the relay lasts longer than a [`TICK`]. Between the waits, the reader sends the status updates that report the
 //! confirmed position and keep the connection alive. It also shares its positions with the guard, and obeys its permit.
+//!
+//! The child modules hold the other methods of [`Reader`]:
+//!
+//! | Module | Methods |
+//! |---|---|
+//! | `messages` | `handle_message`, `on_keepalive` and `on_notice` turn the server's messages into changes |
+//! | `status` | `send_status_if_due` sends status updates, and `on_reading_paused` tests a connection that is not being read |
+//! | `streamed` | `reconnect` changes the pgoutput protocol. `on_decoding_error` *falls back* from protocol 2 to 1, or else fails |
 
 mod commit_rate;
 mod messages;
@@ -74,7 +82,7 @@ pub(super) struct Reader {
     logical_messages: LogicalMessages,
     window: Window,
     metrics: Arc<Metrics>,
-    /// The protocol that the metrics show.
+    /// The pgoutput protocol at the last update of the metrics. It is compared with the current one to count fallbacks.
     protocol: Protocol,
     channels: Channels,
     /// The timers for status updates and for the server's replies.
@@ -104,7 +112,8 @@ struct OpenTransaction {
     announced: bool,
     /// The number of its next event.
     ordinal: u32,
-    /// Whether the previous event was suppressed, so that the relay must be told the next event's number.
+    /// Whether the previous event was left out, because it is already skipped or a dead letter. The relay numbers events by
+    /// counting them, so it then needs another `Begin` with the next event's number.
     has_skipped: bool,
 }
 
@@ -167,6 +176,7 @@ impl Reader {
         let is_internal =
             failure.error_code().is_some_and(|code| code.starts_with(INTERNAL_ERROR_CLASS));
         match self.transaction {
+            // A missing publication is a lasting error too, but no row has caused it.
             Some(open) if is_persistent(&failure) && !publication::is_missing(&failure) => {
                 let commit = open.transaction.commit_lsn;
                 self.channels.link.unsendable_commit.get_or_init(|| commit);
@@ -195,7 +205,8 @@ impl Reader {
             self.send_status_if_due()?;
             self.queue_idle_position();
 
-            if !self.changes.is_empty() && !is_awaiting_commit && !self.try_send_changes() {
+            let should_send = !self.changes.is_empty() && !is_awaiting_commit;
+            if should_send && !self.try_send_changes() {
                 self.on_reading_paused()?;
                 continue;
             }
@@ -246,6 +257,7 @@ impl Reader {
         } else {
             *stop_request.borrow()
         };
+        // The session is fenced, and must end, if another one has taken over or the server has restarted.
         match &self.progress.permit().fenced {
             Some(failure) => Err(failure.clone()),
             None => Ok(stop),
@@ -270,7 +282,8 @@ impl Reader {
         mut admit: impl FnMut(&mut StreamState, Instant) -> bool,
     ) -> Result<(), Failure> {
         while self.sync_and_check_stop()?.is_none() {
-            // The calls below may consume a new permit. A separate receiver still sees it as a change, and ends the wait.
+            // Sending a status update below may mark a new permit as seen before `admit` has tried it. This clone of the receiver
+            // still reports that permit as a change, so the wait at the end of the loop does not miss it.
             let mut permit = self.channels.permit.clone();
             if admit(&mut self.progress, Instant::now()) {
                 return Ok(());
@@ -289,8 +302,10 @@ impl Reader {
     }
 
     /// Whether to read once more before sending the buffered changes. The server sends a small transaction's commit
-    /// separately, right after its rows, and each batch wakes the relay. A batch has one window reservation, so the next
-    /// read must go into the same buffer chunk.
+    /// separately, right after its rows, and one batch for both wakes the relay only once.
+    ///
+    /// The stream reads into buffers called *chunks*, each with its own reservation of window space. A batch can carry only one
+    /// reservation, so the reader does not wait if the next read would start a new chunk.
     fn should_await_commit(&self) -> bool {
         let is_open = self.transaction.is_some() && !self.halted;
         is_open && self.changes.len() < MAX_CHANGES_AWAITING_COMMIT && self.stream.keeps_chunk()
@@ -328,7 +343,8 @@ impl Reader {
                 self.on_keepalive(wal_end, reply_requested);
                 return Ok(());
             }
-            // An oversized message, or a warning that rows were skipped, may hide events, so it counts as content.
+            // `Other` can stand for an oversized message, and a notice can say that rows were skipped. Either may hide events, so it
+            // is treated like a row in the block, which makes the reader read the transaction again with protocol 1.
             Frame::Other | Frame::Notice(_) if is_in_block => {
                 Ok(Message::Streamed(Streamed::Content))
             }
@@ -369,6 +385,7 @@ impl Reader {
 
         let Some(channel_slot) = channel_slot else { return false };
         let changes = std::mem::take(&mut self.changes);
+        // `share` keeps the window space of these changes reserved for as long as the relay has them.
         channel_slot.send(Batch { changes, share: self.stream.reservation.clone() });
         true
     }
@@ -398,7 +415,7 @@ impl Reader {
     }
 
     /// Whether the walsender is working through a backlog. The commit time and the send time are both the server's, so clock
-    /// skew cannot make live traffic look like one.
+    /// skew cannot make live traffic look like a backlog.
     fn is_behind(&self) -> bool {
         self.last_commit_micros
             .is_some_and(|at| self.stream.sent_micros.saturating_sub(at) > BACKLOG_THRESHOLD_MICROS)

@@ -85,7 +85,7 @@ impl Relations {
         debug!(schema = relation.schema, table = relation.name, "relation");
         let table = self.find_config(&relation);
         let kind = match &table {
-            // A table of scheduled events has an outbox's columns, but its rows are not events until they are moved there.
+            // A table of scheduled events has an outbox's columns, but its rows are not events until they are moved to the outbox.
             None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Ignored,
             None if self.may_be_outbox(&relation) => TableKind::Unidentified(relation.clone()),
             None => TableKind::Ignored,
@@ -150,11 +150,11 @@ impl Relations {
         let config_when_written =
             self.partitions.get(&name).and_then(config_of).or_else(|| config_of(&name))?;
 
-        // The name is part of the ordering key, so rows from before a rename get the table's current name. The exception is
-        // when a configured table now has the name under which they were written.
-        let names = &self.subscription.table_names;
-        if let Some(current_name) = names.get(&relation.id)
-            && names.values().all(|other| *other != name)
+        // The table's name is part of the ordering key, so rows from before a rename get the table's current name. However, if
+        // a configured table now has the name under which they were written, they keep that name.
+        let current_names_by_oid = &self.subscription.table_names;
+        if let Some(current_name) = current_names_by_oid.get(&relation.id)
+            && current_names_by_oid.values().all(|other| *other != name)
         {
             return config_of(current_name).or(Some(config_when_written));
         }

@@ -61,6 +61,7 @@ mod tests {
                 should_pause,
                 "{gap_ms} ms"
             );
+            // A second call without a new commit stands for a read that brought only a keepalive.
             assert_eq!(rate.next_read_pacing(), PacingMode::Immediate, "after a keepalive");
         }
     }

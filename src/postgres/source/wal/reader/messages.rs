@@ -107,6 +107,7 @@ impl Reader {
                 shape
             }
             Some(TableKind::Ignored) => return Ok(()),
+            // The name is not configured, but this could be a new partition or a renamed outbox. Look it up, and then start over.
             Some(TableKind::Unidentified(relation)) => {
                 let relation = relation.clone();
                 let lookup_result = self.identify_relation(&relation)?;
@@ -140,8 +141,9 @@ impl Reader {
             if self.halted {
                 return Ok(());
             }
-            // The table name is part of the ordering key. Old rows are mapped to the current name only for the tables that the
-            // session started with, so any other table needs a new session.
+            // The table name is part of the ordering key, so a row that was written before a rename must get the current name.
+            // The reader can substitute that name only for the tables that existed when the session started. For a newer table, it
+            // ends the session, and the next one reads the row again.
             let is_new = !self.subscription.table_names.contains_key(&relation_id);
             if is_new && self.progress.has_stale_name(relation_id, &event.shape) {
                 return Err(Failure::transient(
@@ -187,7 +189,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Queues an event. A `Begin` with its number precedes the transaction's first event, and any event after a suppressed one.
+    /// Queues an event. The relay numbers events by counting from the last `Begin`. A `Begin` with the event's number is therefore
+    /// queued before the transaction's first event, and again whenever the previous event was left out (`has_skipped`).
     fn queue_event(&mut self, event: Change) -> Result<(), Failure> {
         let open = self.transaction.as_mut().ok_or_else(outside_transaction)?;
         if !open.announced || open.has_skipped {
@@ -201,12 +204,14 @@ impl Reader {
     }
 
     /// Looks up whether an unconfigured relation belongs to an outbox table, because a partition that was created after the
-    /// stream started must not be skipped. This blocks once per table, and the server's timeout allows for that.
+    /// stream started must not be skipped. The reader sends no status updates meanwhile, but that happens only once per table,
+    /// and for at most [`LOOKUP_TIMEOUT`].
     fn identify_relation(&self, relation: &Relation) -> Result<UnconfiguredTable, Failure> {
         let name = table_name(relation);
         let lookup = async {
             let session = self.subscription.connect().await?;
             let source = &self.subscription.source;
+            // There is no such slot if the session stores no state.
             let stored = match self.subscription.checkpointed_slot() {
                 Some(slot) => StoredState::read(&session, slot).await?,
                 None => None,
@@ -223,7 +228,8 @@ impl Reader {
                 is_renamed: stored_table.as_ref().is_some_and(|(_, stored_name)| {
                     source.table_config(&stored_name.schema, &stored_name.table).is_some()
                 }),
-                // The registry is the stored list of the relay's tables and of their name patterns.
+                // The relation is known if its OID is stored or was configured at the start, or if its name matches the *registry*,
+                // the stored list of the relay's table names and patterns.
                 is_known: stored_table.is_some()
                     || self.subscription.table_names.contains_key(&relation.id)
                     || state.is_some_and(|state| state.registry.matches(&name)),
@@ -239,8 +245,8 @@ impl Reader {
         self.look_up(&name, lookup)
     }
 
-    /// Adds the columns' declarations from the catalog to `shape`, which Kafka Connect's encodings need. This blocks once for
-    /// each Relation message.
+    /// Returns `shape` with its columns' *declarations*: details from the catalog, such as the precision and `NOT NULL`, which
+    /// Kafka Connect's encodings need. This blocks once for each Relation message.
     fn load_declarations(&self, shape: &Shape) -> Result<Arc<Shape>, Failure> {
         let name = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
         self.look_up(&name, async {
@@ -295,6 +301,7 @@ impl Reader {
         }
     }
 
+    /// Returns the rate limiter for warnings about this operation on this relation.
     fn warn_limit(&mut self, relation_id: u32, operation: &'static str) -> &mut LogLimit {
         self.warnings.entry((relation_id, operation)).or_insert(LogLimit::new(WARNING_INTERVAL))
     }
@@ -302,9 +309,11 @@ impl Reader {
     pub(super) fn on_keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
         self.progress.on_keepalive(wal_end, self.transaction.is_some());
         if self.transaction.is_none() {
+            // The age of the last commit tells the reader whether the walsender is behind. An idle stream must not look like that.
             self.last_commit_micros = None;
         }
-        // The timer sends the reply. A server that is shutting down asks again as soon as it is answered, which would loop.
+        // Only note the request, and let the rate-limited status updates answer it. A server that is shutting down asks again as
+        // soon as it is answered, so an immediate reply would cause a busy loop.
         if reply_requested {
             self.is_status_requested = true;
         }

@@ -49,6 +49,7 @@ impl Reader {
         let now = Now::read();
         // This is when the reader last knew that it holds the slot.
         let alive_at = *self.channels.link.alive_at.lock();
+        // This method runs several times a second, so a longer interval means that the process was suspended.
         if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_READER_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;
             if !timeout.is_zero() && now.has_reached(at + timeout / 2) {
@@ -56,14 +57,16 @@ impl Reader {
                     "the relay was paused for half of `wal_sender_timeout`, and may have lost the slot",
                 ));
             }
-            // If the walsender was terminated, this write provokes a reset. Wait one full timer tick for it to arrive.
+            // If the walsender was terminated, this write provokes a reset. Give the reset time to arrive: waiting for a future
+            // that never completes sleeps for one tick of the reader, which is 100 ms.
             self.send_status(NO_REPLY)?;
             self.wait_up_to_tick(std::future::pending());
             self.require_open()?;
         }
         *self.channels.link.alive_at.lock() = Some(now);
 
-        // If the server has been silent for a while, ask the guard to query it, before the relay has to stop sending.
+        // The relay stops sending events if it hears nothing from the server for too long. Record the server's timestamp of the
+        // latest data, and if that was a while ago, wake the guard, whose queries count as contact too.
         let mut contact = self.channels.link.contact.lock();
         contact.on_data(self.stream.sent_micros, now.instant);
         if contact
@@ -90,11 +93,13 @@ impl Reader {
         let now = Instant::now();
         let link = &self.channels.link;
 
+        // A walsender that is busy decoding cannot reply, so restart the timeout if the guard has seen it at work.
         if self.feedback.awaits_reply()
             && let Some(at) = *link.walsender_busy_at.lock()
         {
             self.feedback.on_walsender_busy(at);
         }
+        // The timeout is longer if earlier sessions, which `subscription.timeouts` counts, timed out at the same position.
         if self.feedback.has_timed_out(self.subscription.timeouts, self.progress.received(), now) {
             link.has_timed_out.store(true, Ordering::Relaxed);
             return Err(Failure::transient("the server stopped responding"));
@@ -118,8 +123,9 @@ impl Reader {
         self.progress.set_flushed(confirmed);
         self.feedback.on_report_sent(request_reply, Instant::now());
 
-        // A position that the stored state does not record is *tagged*: confirmed a byte or two short. A server that is shutting
-        // down waits for the exact position, which can no longer be stored, so disconnect once everything else is confirmed.
+        // A server that is shutting down keeps asking until its exact position is confirmed. The relay may confirm that only after
+        // storing it, which is no longer possible, so its tagged position stays a byte or two short forever. If those bytes are all
+        // that is missing, disconnect, so that the shutdown can finish.
         let was_requested = std::mem::take(&mut self.is_status_requested);
         if was_requested
             && self.channels.link.shutting_down_since.borrow().is_some()
@@ -135,7 +141,8 @@ impl Reader {
     pub(super) fn position_to_report(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
         self.refresh_permit();
-        // Read this after `confirmed`, which passes an event only once its receipt is stored or noted as discarded.
+        // If receipts could not be written, a tagged position must signal their loss to the next session. A loss is noted before its
+        // event is confirmed, so reading the notes after `confirmed` cannot miss a loss up to that position.
         let lacks_receipts =
             self.channels.link.discarded_receipts.get().is_some_and(|it| !it.is_empty());
         self.progress.flush_position(confirmed, lacks_receipts)

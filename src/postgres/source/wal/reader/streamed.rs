@@ -1,7 +1,10 @@
 //! Switches the WAL reader between pgoutput's protocols, for `large_transactions: stream`.
 //!
-//! Protocol 2 lets the reader discard large transactions without events. For anything doubtful, it *falls back* to
-//! protocol 1, and returns later. Each switch needs a reconnect, but the session continues, so no event is sent twice.
+//! Protocol 2 lets the reader discard large transactions without events. If such a transaction may have events, the reader
+//! *falls back* to protocol 1 to read it, and later returns to protocol 2. Each switch needs a reconnect, but the session continues,
+//! so no event is sent twice.
+//!
+//! The reader's `progress` is its [`StreamState`], which knows the current protocol and the guard's latest permit.
 
 use tokio::time::Instant;
 use tracing::info;
@@ -17,8 +20,8 @@ use crate::primitives::failure::Failure;
 const OPERATOR_INTERVENTION: &str = "57";
 
 impl Reader {
-    /// Handles an error in the stream. Some errors occur only with protocol 2, so there it schedules a fallback, and only an
-    /// error on protocol 1 may halt the relay. `Ok` means that the session continues after a reconnect.
+    /// Handles an error in the stream. Some errors occur only with protocol 2, so an error under that protocol schedules a fallback
+    /// and never halts the relay. `Ok` means that the session continues after a reconnect.
     pub(super) fn on_decoding_error(&mut self, failure: Failure) -> Result<(), Failure> {
         let is_terminated =
             failure.error_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
@@ -26,14 +29,16 @@ impl Reader {
             return Err(self.explain_server_error(failure));
         }
         self.progress.fall_back(&failure.to_string());
-        // A reconnect is not enough in two cases. Only a new session can reread a transaction that the core has begun. And until
-        // the guard's first check, the session is still starting, and relies on its walsender to hold the slot.
+        // In two cases, the fallback needs a new session instead of a reconnect:
+        // - The core has part of an open transaction, and only a new session can read that transaction again.
+        // - The guard has not checked the catalog yet, so the session is still starting, and relies on holding the slot throughout.
         if self.transaction.is_some() || !self.progress.permit().has_checked() {
             return Err(Failure::transient("cannot read with pgoutput protocol 2").cause(failure));
         }
         Ok(())
     }
 
+    /// Reports the current protocol, and counts a fallback if there was one. `self.protocol` is the protocol at the previous call.
     pub(super) fn update_protocol_metrics(&mut self) {
         let before = std::mem::replace(&mut self.protocol, self.progress.protocol());
         if (before, self.protocol) == (Protocol::V2, Protocol::V1) {
@@ -47,8 +52,9 @@ impl Reader {
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
         // Report the confirmed position first, because another instance may resume from it if the reconnect fails.
         drop(self.send_status(NO_REPLY));
-        // The new connection replaces this stream from this server, and resumes at the last received position.
-        let previous = (&mut self.stream, &self.server, self.progress.received().into());
+        // `start::reconnect` ends the old stream, verifies that it has reached the same server, and resumes at `resume_at`.
+        let resume_at = self.progress.received().into();
+        let previous = (&mut self.stream, &self.server, resume_at);
         let (server, stream) = start::reconnect(
             &self.subscription,
             previous,
