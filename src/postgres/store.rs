@@ -7,15 +7,15 @@
 //! |---|---|
 //! | `state` | The progress per table and its transitions, without I/O |
 //! | `stored`, `write`, `view` | Reading and writing that state, and reading it together with the tables and the slot |
-//! | `format`, `import`, `mirror` | The state's versions, upgrades from older ones, and the copy that allows a rollback |
+//! | `format`, `import`, `mirror` | The state's versions, upgrades from older ones, and a copy in the older format for a downgrade |
 //! | `schema`, `access` | Which state tables exist, and the fixes for missing tables or privileges |
-//! | `owner`, `own_transactions` | The session that holds the epoch, and telling its writes from those of others |
+//! | `owner`, `own_transactions` | The current session's handle for writing the state, and the IDs of the transactions that did so |
 //! | `lease`, `process` | The time-limited right to poll, and the process that has it |
 //! | `decision`, `deployment` | Whether a relay may start with its slot and state, and whether a trial may use them |
 //! | `parked`, `receipts`, `worker` | Parked events, receipts, and the task that writes both |
 //! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
-//! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether the rows of one moment are settled |
+//! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether all rows committed before a given time are settled |
 //! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |
 //! | `relays`, `inactive` | Queries about all relays of a database, and about those whose slots have no reader |
 //! | `shards`, `members` | The consistency of a set of shards, and its stored members |

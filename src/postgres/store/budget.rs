@@ -66,8 +66,10 @@ pub async fn is_exceeded(
     let Some(confirmed) = slot.and_then(|it| it.confirmed_flush_lsn) else { return Ok(false) };
 
     let budget = SlotBudget::new(config, view.as_ref().map(|view| &view.stored));
-    // Only the WAL's end and limit are needed, so the probe gets no walsender's application name or process ID.
-    let probe = WalsenderProbe::read(session, "", None).await?;
+    // The probe can also inspect a walsender, but only the end of the WAL and `max_slot_wal_keep_size` are needed here.
+    let no_application_name = "";
+    let no_walsender_pid = None;
+    let probe = WalsenderProbe::read(session, no_application_name, no_walsender_pid).await?;
     Ok(budget
         .retained_wal(probe)
         .is_some_and(|wal| wal.end.distance_from(confirmed.into()) > wal.budget))
@@ -77,10 +79,12 @@ pub async fn is_exceeded(
 mod tests {
     use super::*;
 
+    const GIB: u64 = 1 << 30;
+
     #[test]
     fn only_the_automatic_budget_is_capped_at_a_quarter_of_each_limit() {
         let bytes = |setting, volume_size, limit| SlotBudget { setting, volume_size }.bytes(limit);
-        assert_eq!(bytes(WalBudget::Auto, None, Some(100 << 30)), Some(1 << 30));
+        assert_eq!(bytes(WalBudget::Auto, None, Some(100 * GIB)), Some(GIB));
         assert_eq!(bytes(WalBudget::Auto, Some(800), Some(400)), Some(100));
         assert_eq!(bytes(WalBudget::Auto, Some(800), None), Some(200));
         assert_eq!(bytes(WalBudget::Bytes(900), Some(800), Some(400)), Some(900));

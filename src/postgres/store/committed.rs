@@ -1,6 +1,6 @@
 //! Tells whether all rows that were committed before a given moment, the *cutoff*, are settled. `wait` and resends use it.
 //!
-//! An update or a rewrite gives a row a later `xmin`, so that alone cannot date it. The first check of a table therefore
+//! An update or a rewrite gives a row a later `xmin`, so `xmin` cannot tell when it was inserted. The first check of a table therefore
 //! records its *pending* (unsettled) rows by values that do not change: the *order column*, which is an identity or serial
 //! column, or else the event ID. In case of doubt, a row counts as pending.
 
@@ -45,8 +45,9 @@ impl CommittedRows {
 
         let progress = state.progress(table.oid);
         let cutoff = &self.cutoff;
-        // Unless a status column defines what is processed, progress beyond the cutoff needs no query. Its snapshot covers
-        // the rows with a transaction ID column, and its progress horizon, a bound on `xmin`, covers the others.
+        // No query is needed if the table's progress has passed the cutoff, unless a status column defines what is processed.
+        // A `Progress` has two parts, and both must have passed it. A row is processed if the `snapshot` sees the transaction ID in
+        // its `xid` column, or if its `xmin` is below the transaction ID `horizon`.
         if state.polled_status_column(table).is_none()
             && progress.snapshot.covers(&cutoff.snapshot)
             && progress.horizon >= cutoff.horizon
@@ -68,7 +69,7 @@ impl CommittedRows {
         };
 
         // A gap or a recovery can make further rows pending, so also count any row whose `xmin` precedes the cutoff.
-        // `is_later` is an SQL condition for an `xmin` from the cutoff's `xmax` on.
+        // `past_horizon_sql` tests for `xmin >= horizon`, so with the cutoff's `xmax` as the horizon, it selects the later rows.
         let is_later =
             Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.past_horizon_sql();
         let sql = format!("SELECT {from_pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
@@ -77,7 +78,7 @@ impl CommittedRows {
 }
 
 /// Returns whether the `FROM … WHERE` clause `from_pending` selects any row, and an SQL condition on the column `order`
-/// that includes all those rows.
+/// that includes all those rows. The condition is always `Some`, and is optional only to match [`record_by_id`].
 async fn record_by_order(
     session: &SqlSession,
     order: &str,

@@ -16,7 +16,7 @@ pub enum Decision {
     Run,
     /// Another client created the slot; the relay creates state for it.
     Adopt,
-    /// The relay reads its tables, and in WAL mode creates its slot afterwards.
+    /// The stored state says that the relay polls its tables. In WAL mode, it does so only until it has created its slot.
     RunFromTables,
     /// There is neither a slot nor state.
     NotInitialized(Failure),
@@ -50,7 +50,9 @@ pub async fn decide_start(
 
     // This future is awaited only for a failure message, so a normal start counts no rows.
     let unprocessed = UnprocessedRows::count(session, source, Some(view));
+    // The checkpoint records whether the relay last read from its slot or from its tables.
     Ok(match view.state.checkpoint.source {
+        // The state was copied from another database, or edited by hand.
         _ if !view.stored.is_trusted => {
             // Also count the rows that would remain if the operator accepted the stored progress.
             let mut accepted = view.clone();
@@ -59,6 +61,7 @@ pub async fn decide_start(
             Decision::Stop(untrusted_state_failure(&view.stored, &unprocessed.await?, &accepted))
         }
         Source::Tables => Decision::RunFromTables,
+        // A relay that is now configured to poll can continue without its slot.
         Source::Slot if has_slot || source.mode == SourceMode::Table => Decision::Run,
         Source::Slot => Decision::Stop(lost_slot_failure(
             &view.stored,

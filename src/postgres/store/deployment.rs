@@ -20,7 +20,8 @@ use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
 impl StoredState {
-    /// Returns the recorded deployment. An earlier release recorded none, so it is then inferred from receipts.
+    /// Returns the recorded deployment. If an earlier release wrote the state, there is none, and it is inferred from the sink names
+    /// in the newest receipts.
     pub async fn deployment(&self, session: &SqlSession) -> Result<Deployment, Failure> {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
@@ -39,6 +40,7 @@ impl StoredState {
     async fn is_running(&self, session: &SqlSession) -> Result<bool, Failure> {
         let name = &self.row.slot;
         let slot = slot::describe(session, name).await?;
+        // For a relay that only polls, a slot of the same name belongs to another client.
         let is_streaming = self.may_own_slot() && slot.is_some_and(|slot| slot.holder.is_some());
         Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
     }
@@ -89,7 +91,7 @@ pub async fn record_takeover(
         );
     }
     if own.kind == DeploymentKind::Trial {
-        // A trial must not turn another relay into a trial, because `drop --trial` would then remove that relay.
+        // Keep the stored kind of deployment. If a trial marked another relay as a trial, `drop --trial` would remove that relay.
         own = own.after_takeover_from(&stored.deployment(session).await?);
     }
     state.registry_mut().deployment = Some(own);
@@ -117,7 +119,7 @@ pub async fn replaces_printing_trial(
 pub enum TrialPosition {
     /// It continues there, so it sends every event that was committed after the trial stopped.
     Keep,
-    /// It forgets the tables, so that `init` registers them again with their existing rows.
+    /// It removes the tables from the stored state, so that `init` treats them as new, and can send their existing rows.
     Forget,
 }
 
@@ -138,6 +140,7 @@ pub async fn claim_from_printing_trial(
         return transaction.commit_without_saving().await;
     }
 
+    // This is the stored state, converted to the current format if necessary.
     let mut state = stored.effective_state(&catalog, Some(&config.source));
     record_takeover(session, config, &stored, &mut state).await?;
     if position == TrialPosition::Forget {
@@ -189,8 +192,8 @@ impl NamedRelay {
         let has_name = |relay: &StoredState| relay.row.slot == name || relay.set_name() == name;
         let Some(stored) = relays.into_iter().find(has_name) else { return Ok(Self::Absent) };
         let mut deployment = stored.deployment(session).await?;
-        // A running relay of an earlier release may have replaced a printing trial, and may just
-        // not have delivered an event since.
+        // Receipts can mislead: a relay of an earlier release may have replaced a printing trial without delivering an event yet, so
+        // that the newest receipts are still the trial's. An inferred trial is therefore not believed while the relay is running.
         let is_guess = stored.recorded_deployment().is_none();
         if is_guess && deployment.is_printing_trial() && stored.is_running(session).await? {
             deployment = Deployment::unknown();

@@ -1,8 +1,9 @@
 //! Finds out when the writes to `pgoutbox.parked` would survive a failover, so that no confirmed event can be lost.
 //!
 //! Each write has a *barrier*: a position that must be durable before the relay may confirm the events that depend on the write.
-//! The stream shows that by passing the barrier, but with a backlog it gets there only at the backlog's end, and the slot would
-//! stand still until then. So the store's [worker](super::worker) also asks the server between its jobs.
+//! The server streams only durable WAL, so a barrier is met once the replication stream has passed it. With a backlog, however, the
+//! stream reaches the barrier only at the backlog's end, and the slot would stand still until then.
+//! So the store's [worker](super::worker) also asks the server between its jobs.
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ WHERE listed.name <> ''
 HAVING count(*) = count(slot.restart_lsn)"#;
 
 /// Returns the position up to which the relay's writes are durable. Returns `None` if that is unknown, or if the
-/// server has restarted or failed over since `server_run`, in which the writes were made.
+/// server has restarted or failed over since the writes were made. `server_run` identifies the server and its start at that time.
 pub(super) async fn durable_position(
     session: &SqlSession,
     server_run: &ServerRun,

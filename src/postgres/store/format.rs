@@ -26,12 +26,14 @@ pub const CREATE_TABLES_SQL: &str = concat!(
     include_str!("../../../migrations/0010_format.sql")
 );
 
-/// Adds the version column. Formats 1 and 2 work without it.
+/// Adds the version column, `format`, and `probe_epoch`, which helps to detect a downgrade. Formats 1 and 2 work without them.
 pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.sql");
 
-/// Selects a [`VersionedRow`] for each row of the relay `$1`. The first row has its version in the column `format`, and
-/// the second in the JSON of the column `polled`. A relay has not run since the migration if its `epoch`, which each takeover
-/// sets, is 0 and it has no progress (`published_to`). Rows are converted to JSON, because older formats lack some columns.
+/// Selects a [`VersionedRow`] for each row of the relay `$1`. Rows are converted to JSON, because older formats lack some columns.
+///
+/// - `format`: the first row has its version in the column `format`, and the second in the JSON of the column `polled`.
+/// - `awaits_grants`: the relay has not run since the tables were migrated, and may not insert into `pgoutbox.parked`. A run
+///   would have raised its fencing token, `epoch`, above 0, or stored progress in `published_to`.
 const ROW_VERSIONS_SQL: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,
@@ -52,7 +54,8 @@ pub enum StateFormat {
 #[derive(Deserialize)]
 struct VersionedRow {
     format: u32,
-    /// The tables were migrated, but this relay's own `init` has not granted its privileges yet.
+    /// Whether the shared tables were migrated for another relay, but `init` has not yet granted this relay's role access to them.
+    /// Until it does, this relay runs as with format 0.
     awaits_grants: bool,
 }
 

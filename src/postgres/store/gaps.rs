@@ -1,6 +1,8 @@
 //! Describes a relay's gaps for operators: how many rows each pinned table has left, why it is pinned, and the fix.
 //!
 //! A slot that was recently replaced is reported as a gap too, because events that only the slot had are lost.
+//!
+//! In the stored [`State`], the `registry` has an entry for each table, and the `checkpoint` has what concerns the whole relay.
 
 use std::time::Duration;
 
@@ -97,6 +99,7 @@ impl State {
         role: &str,
     ) -> (String, Option<String>) {
         let is_streamed = self.checkpoint.source == Source::Slot;
+        // A fingerprint summarizes the catalog rows that publish the table, so a table that is not covered has none.
         let is_covered_by_publication = table.fingerprint.is_some();
         let (obstacle, fix) = if is_streamed && !is_covered_by_publication {
             let fix = match source.mode {
@@ -115,6 +118,8 @@ impl State {
         } else if !is_streamed || self.will_backfill(source, table) {
             return (pin.reason.clone(), None);
         } else if source.origin == Origin::None {
+            // Two obstacles to an automatic backfill remain: a table does not record the replication origin of its rows, and
+            // without an identity or serial column, it does not record their order.
             (
                 "a backfill cannot apply `origin: none`".to_owned(),
                 format!("`{RECOVER}` sends these rows whatever their origin"),

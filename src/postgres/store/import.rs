@@ -6,7 +6,8 @@
 //! - A *round* is one pass of polling over all tables. It reads the rows committed between two snapshots.
 //! - A table's *order column* is its identity or serial column, and its `xid` column has the inserting transaction.
 //! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has changed, the slot may have
-//!   omitted rows. Format 1 stored it as `<table OID>/<publication OID>/…`, with a final `?` if it suspected that.
+//!   omitted rows. Format 1 stored it as `<table OID>/<publication OID>/…`, with a final `?` if rows may have been omitted.
+//! - A [`Progress`] defines the processed rows: those whose `xid` its snapshot sees, and those whose `xmin` is below its *horizon*.
 //! - The new state has a *checkpoint*, which all tables share, and a *registry* with an entry for each table.
 
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ pub struct RelayRow {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct LegacyPollingState {
-    /// The position that polling had reached in numbering its events.
+    /// The last position of polling. Polled events have no real LSN, so the relay assigned them increasing positions itself.
     lsn: Lsn,
     /// The round that was in progress, if any.
     round: Option<PolledRound>,
@@ -123,8 +124,8 @@ impl RelayRow {
         state
     }
 
-    /// Whether `slot_limit` is so far ahead of the slot that a recreated slot would go unnoticed, as it is after a crash.
-    /// The result is meaningful only while no format 1 relay is running.
+    /// Whether `slot_limit` is far ahead of the slot, as it is after a crash. A recreated slot is recognized only by being beyond
+    /// that limit, so it could then go unnoticed. The result is meaningful only while no format 1 relay is running.
     pub(super) fn may_hide_recreated_slot(&self) -> bool {
         let positions = self.slot_limit.zip(self.confirmed);
         self.polled.is_none()
@@ -181,8 +182,8 @@ impl RelayRow {
         }
     }
 
-    /// Converts a stored snapshot to a progress, whose horizon makes all rows with an earlier `xmin` count as processed.
-    /// Polling did not read rows with a NULL `xid`, so its progress horizon stays where polling began.
+    /// Converts a stored snapshot to a [`Progress`]. Polling did not read rows with a NULL `xid`, so for a polling relay, the horizon
+    /// is lowered to where polling began. Such rows would otherwise count as processed because of their `xmin`.
     fn progress(&self, snapshot: PgSnapshot) -> Progress {
         let progress = Progress::from_snapshot(snapshot);
         let Some(polled) = &self.polled else { return progress };
@@ -203,8 +204,8 @@ impl RelayRow {
     fn streamed_entry(&self, table: &Table) -> Option<TableEntry> {
         let mut entry = TableEntry::new(table, self.checkpoint().progress, /* pin */ None);
 
-        // Without a snapshot, nothing counts as processed until the slot has been drained.
-        // Such a relay may have discarded the rows of a table that was published after its last write.
+        // The publication must have covered the table since the stored snapshot. If there is none, use the relay's last write
+        // instead, because the relay may have ignored the streamed rows of a table that was added to the publication later.
         let snapshot = self.published_to.clone().unwrap_or_else(|| self.snapshot_at_last_write());
         // These transactions wrote the catalog rows that publish the table. An ID that seems to be in the future is from
         // before a wraparound.
@@ -222,12 +223,14 @@ impl RelayRow {
                 entry.name = TableName { schema: schema.to_owned(), table: old_name.to_owned() };
             }
 
+            // A table's members are the table itself and its partitions or children.
             let mut members =
                 self.streamed_tables().filter(|(_, oid)| table.member_oids.contains(oid));
             let is_doubtful = members.any(|(name, _)| {
                 fingerprints.get(name).is_some_and(|fingerprint| fingerprint.ends_with('?'))
             });
-            // Format 1 stored only the part of a fingerprint before `#`, so it cannot show a change of the suffix.
+            // A current fingerprint can have a suffix after `#`, which format 1 did not store. The prefix is compared with the stored
+            // value. A suffix cannot be compared, so it counts as unchanged only if the catalog rows predate the snapshot.
             let (prefix, suffix) = match table.fingerprint.as_deref() {
                 Some(fingerprint) => fingerprint.split_once('#').unwrap_or((fingerprint, "")),
                 None => ("", ""),
@@ -256,23 +259,26 @@ impl RelayRow {
             return None;
         }
 
-        // A polled status column replaces the snapshot, except during the backfill of a relay in WAL mode.
-        if config.is_some_and(|source| polled.once.is_none() || source.mode == SourceMode::Table)
-            && let Ok(mark @ Some(_)) = table.polling_status_column()
-        {
+        // If the table was polled by its status column, that column defines the processed rows, and the entry needs no snapshot.
+        // The backfill of a relay in WAL mode did not use status columns.
+        let may_use_status_column =
+            config.is_some_and(|source| polled.once.is_none() || source.mode == SourceMode::Table);
+        if may_use_status_column && let Ok(Some(status_column)) = table.polling_status_column() {
             return Some(TableEntry {
-                mark,
+                mark: Some(status_column),
                 ..TableEntry::new(table, Progress::default(), /* pin */ None)
             });
         }
 
         let table_snapshot = polled.held.get(&name);
         let snapshot = table_snapshot.or(self.published_to.as_ref()).cloned().unwrap_or_default();
+        // The table's backfill is unfinished if the table is still at the snapshot from which the backfill started.
         let backfill = polled.once.as_ref().filter(|backfill| backfill.from == snapshot);
-        // A selection limits the backfill to the rows that meet its condition. It applies only to the rows within its scope.
+        // A selection limits the backfill to the rows that meet its condition. The condition applies only to the rows that
+        // the snapshot `scope` sees, so all later rows are sent.
         let requested_rows =
             backfill.and_then(|backfill| backfill.only.get(&name)).map(|condition| {
-                // The condition must not exclude rows that were written after the release stopped.
+                // The condition must not exclude rows that were written after the format 1 relay stopped.
                 let scope = polled
                     .round
                     .as_ref()
@@ -300,7 +306,8 @@ impl RelayRow {
 
 impl PolledRound {
     /// Selects the rows of `table` that the round has not settled. The round read the tables in the order of their names, and
-    /// missed rows with a NULL order value or `xid`. Returns `None` if it had not reached the table, or that has no order column.
+    /// missed rows with a NULL order value or `xid`. Returns `None` if the round had not reached the table, or if the table has no
+    /// order column.
     fn unread_rows(&self, table: &Table) -> Option<Selection> {
         let name = table.name.sql();
         let order = table.order_sql()?;

@@ -56,7 +56,8 @@ pub struct MissingEvents {
     pub destination: Option<String>,
     /// The ID of the first missing event. It is empty if that is unknown, as in an entry for a whole table.
     pub event: String,
-    /// The position in the order of the key's rows up to which a repair must resend, or 0 if it is unknown.
+    /// The sort position of the key's newest missing row, in the order in which a resend reads the rows. A repair must resend up to
+    /// that row. It is 0 if the position is unknown.
     pub place: i64,
     pub cause: IncompleteCause,
 }
@@ -171,7 +172,8 @@ impl IncompleteEdit {
             Self::Add(entry) => {
                 let is_full = list.len() >= MAX_ENTRIES && entry.key.is_some();
                 match list.iter_mut().find(|it| it.has_same_key_and_destination(entry)) {
-                    // The listed entry lacks a newer event, whose row may since have been deleted. That event is still missing.
+                    // The listed entry names a newer missing event than this resend has found, perhaps because its row has since been
+                    // deleted. That event is still missing, so keep the entry and update only its time.
                     Some(known) if known.missing.place > entry.missing.place => {
                         known.asked_at = entry.asked_at;
                     }
@@ -239,7 +241,8 @@ pub async fn apply_edits(
         return Ok(());
     }
 
-    // This creates the list's row if necessary, and locks it against other shards.
+    // This creates the list's row if necessary, and locks it against other shards. Only `slot` matters here. The other columns
+    // describe a relay's server, slot and database, so they get placeholders.
     let lock = "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
                 VALUES ($1 || '/keys/state', '', 0, '0/0', NULL) ON CONFLICT (slot) DO UPDATE SET updated_at = now()";
     session.query(ERROR_CONTEXT, lock, &[&set_name]).await?;
@@ -257,7 +260,8 @@ pub async fn apply_edits(
 /// Returns an SQL condition for the rows of `pgoutbox.relay` that hold a list which no relay uses any more. Relays that
 /// meet the SQL condition `is_leaving` are about to be dropped, and do not count.
 pub(super) fn orphaned_lists_sql(is_leaving: &str) -> String {
-    // A shard's set name is stored in the JSON of its `resend` column. Any other relay's is its slot.
+    // A list is in use if a remaining row has the set name with which the list's name begins. A shard stores its set name in the
+    // JSON of the column `resend`. For a relay without shards, the set name is its slot.
     format!(
         "CASE WHEN slot LIKE '%/keys/state' THEN NOT EXISTS (
              SELECT FROM pgoutbox.relay AS member

@@ -53,6 +53,7 @@ pub(super) fn start(
     };
 
     let start = resume_at(resume, &server);
+    // The server starts at the later of the two positions. This value is only logged.
     let from = start.lsn().max(read_confirmed_position(&mut connection, &slot)?);
     let sql = start_replication_sql(&slot, start, source, subscription.protocol);
     let max_message = source.limits.max_event_size;
@@ -78,7 +79,7 @@ fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failur
     let mut connection =
         Connection::connect(settings, application_name, source.wal_sender_timeout)?;
     let server = connection.identify()?;
-    // Measure the round-trip time, which determines how reads are paced.
+    // Measure the round-trip time, which determines how the stream delays its socket reads to batch more data.
     connection.tune_read_pacing()?;
     Ok((connection, server))
 }
@@ -97,7 +98,8 @@ pub(super) fn reconnect(
     let connected = connect(subscription);
     stream.terminate();
     let (mut connection, server) = connected.or_else(|_| connect(subscription))?;
-    if resume_at(Some((previous.clone(), position)), &server) != position {
+    let is_position_valid = resume_at(Some((previous.clone(), position)), &server) == position;
+    if !is_position_valid {
         return Err(Failure::transient("the primary has changed"));
     }
 
@@ -176,14 +178,11 @@ fn create_temporary_slot(
         ),
         None => format!("CREATE_REPLICATION_SLOT {slot} TEMPORARY LOGICAL {PLUGIN}"),
     };
-    // The last argument is for a second connection, which logs the transactions that block the creation.
-    create_on_replication_connection(
-        connection,
-        &slot,
-        &sql,
-        (settings, &format!("{application_name} slot"), runtime),
-    )?;
-    // The creation has set this timeout.
+    // The creation waits for open transactions. A second connection, which is opened with these values, logs which ones they are.
+    let watcher_name = format!("{application_name} slot");
+    let blocker_watcher = (settings, watcher_name.as_str(), runtime);
+    create_on_replication_connection(connection, &slot, &sql, blocker_watcher)?;
+    // `create_on_replication_connection` has changed `lock_timeout`, and that value must not apply to the stream.
     connection.query("reset a setting", "RESET lock_timeout")?;
     info!(%slot, "reading through a temporary slot, which retains WAL until the process exits");
     Ok(slot)
