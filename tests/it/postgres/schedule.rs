@@ -35,7 +35,7 @@ impl Fixture {
 
     /// Creates a database with the standard outbox, and runs `init` with the settings that `adjust` returns.
     async fn with_settings(server: Server, adjust: impl FnOnce(Settings) -> Settings) -> Self {
-        Self::with_setup_sql(server, "", adjust).await
+        Self::with_setup_sql(server, /* setup_sql */ "", adjust).await
     }
 
     /// Creates a database, runs `setup_sql` in it, and runs `init` with the settings that `adjust` returns.
@@ -132,7 +132,7 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     fixture.add_events("second", "-1 min").await;
     fixture.add_events("first", "-1 year").await;
 
-    // `wait` covers the two overdue events, but not those that are due tomorrow.
+    // `pgoutbox wait` waits for the two overdue events, so it times out until a relay runs. It ignores the events due tomorrow.
     assert!(
         fixture.run_command("wait", &["--timeout", "1ms"]).unwrap_err().contains(SCHEDULE_TABLE)
     );
@@ -154,11 +154,12 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     fixture.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
     let due = fixture.query_value(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() + '2 s' WHERE event_type <> 'pending' RETURNING deliver_at")).await;
     assert_eq!(wait_for_event_types(&mut relay, 3).await, ["first", "second", "later"]);
-    // The slot can deliver a commit before other sessions see it.
-    let was_due = format!("SELECT created_at >= '{due}' FROM outbox WHERE id = '{id}'");
-    let was_due =
-        wait_until("the row to be visible", async || fixture.database.sql().value(&was_due).await)
-            .await;
+    // Wait for the outbox row, because the slot can deliver a commit before other SQL sessions see it.
+    let was_due_query = format!("SELECT created_at >= '{due}' FROM outbox WHERE id = '{id}'");
+    let was_due = wait_until("the row to be visible", async || {
+        fixture.database.sql().value(&was_due_query).await
+    })
+    .await;
     assert_eq!(was_due, "t");
     fixture.run_command("wait", &[]).unwrap();
     assert_eq!(traced_state(), "delivered");
@@ -179,8 +180,9 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     );
 }
 
-/// The event `old` is scheduled first but moved last, and the poller must still find it. The test polls the standard
-/// outbox by transaction ID, and then a custom outbox by its status column.
+/// A moved row must get the transaction ID and the status of a newly inserted row, or the poller would consider it processed. The
+/// event `old` is scheduled first but moved last. The test polls the standard outbox by transaction ID, and then a custom outbox by
+/// its status column.
 async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) {
     let outbox_with_status_column = "CREATE TYPE state AS ENUM ('new', 'sent');
         CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
@@ -206,10 +208,11 @@ async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) 
     }
 }
 
-/// Dead index entries make a full scan of the schedule expensive, so most scans start after them. The relay must still
-/// find the rows before them: one that is backdated, and one whose lock is released.
+/// Deleted rows leave dead entries in the index on `deliver_at`, which are slow to pass, so most of the relay's scans start after
+/// those entries. It must still find rows with an earlier due time: a row that is inserted with a past time, and a row that was
+/// locked.
 async fn rows_behind_dead_index_entries_are_found(server: Server) {
-    let postgres = PrivatePostgres::start(server, &[]).await;
+    let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
     fixture.add_events("locked", "-2 hours").await;
@@ -220,7 +223,8 @@ async fn rows_behind_dead_index_entries_are_found(server: Server) {
     dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     fixture.add_events(&["cancelled"; 50_000].join(","), "-1 hour").await;
     fixture.run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'")).await;
-    // This uncommitted deletion locks the event `locked`, behind which `follower` must wait.
+    // This uncommitted deletion locks the only remaining row, `locked`. The event `follower`, added below, has the same key and a
+    // later due time, so it must wait. The event `backdated` has that key too, but is due earlier, so it need not wait.
     application.run(&format!("BEGIN; DELETE FROM {SCHEDULE_TABLE}")).await;
     fixture.add_events_for_key("other", "first", "0").await;
 
@@ -250,6 +254,7 @@ async fn shards_move_each_row_once_and_in_order(server: Server) {
 
     let relays = [0, 1].map(|shard| Relay::start_shard(&fixture.settings, shard));
     fixture.run_command("wait", &[]).unwrap();
+    // The outbox must have every row once, and its insertion order (`seq`) must be the order of the due times.
     let order = "SELECT count(*) = 2000 AND array_agg(id ORDER BY seq) = array_agg(id ORDER BY event_type::int DESC) FROM outbox";
     assert_eq!(fixture.query_value(order).await, "t");
     wait_until("every event", async || {

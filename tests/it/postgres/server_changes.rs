@@ -3,6 +3,10 @@
 //!
 //! Each test's slot and role are named after its database. A `PrivatePostgres` is a server that one test has to itself,
 //! started with a list of additional settings.
+//!
+//! The string passed when a database is created only becomes part of its name. The *WAL guard* is the relay's task that checks the
+//! catalog and stores progress, on its own SQL connection. The `application_name` of the relay's connections starts with
+//! `pgoutbox:`, and that of the guard ends in ` guard`.
 
 mod moving;
 mod tables;
@@ -69,7 +73,7 @@ async fn a_slot_recreated_under_a_running_relay_is_backfilled(server: Server) {
 
 /// By the time the relay reconnects, the restored server has written new WAL beyond the relay's last position.
 async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(server: Server) {
-    let mut postgres = PrivatePostgres::start(server, &[]).await;
+    let mut postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let proxy = Proxy::start(postgres.cluster().port()).await;
     let mut fixture = Fixture::new(Database::create_on(&postgres.cluster(), "back").await).await;
     let url = fixture.database.relay_url_at(proxy.port());
@@ -104,6 +108,7 @@ async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(se
 
     relay.wait_for_log(&["the relay state changed since this relay last wrote it"]).await;
     fixture.insert(9..=9).await;
+    // The twelve events are 1 to 9 and 101 to 103.
     reader.read_until("all that has happened", |all| deduplicated_texts(all).len() == 12);
     let expected = (1..=3).chain(101..=103).chain(4..=9).map(payload).collect::<Vec<_>>();
     assert_eq!(deduplicated_texts(reader.records()), expected);
@@ -209,7 +214,8 @@ async fn the_relay_resumes_after_pg_upgrade() {
 /// Only confirming frees WAL, so a read-only state table or a lack of connections must not stop it and fill the disk.
 /// When the relay reconnects, it must not mistake its advanced slot for a recreated one.
 async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) {
-    // An ANALYZE would repeat the Relation message, and the next row would then wait for the WAL guard's catalog check.
+    // Autovacuum is off because an ANALYZE makes pgoutput describe the table again. The relay would then hold back the next row
+    // until the guard has checked the catalog, which the guard cannot do without a connection.
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
     let fixture = Fixture::new(Database::create_on(&postgres.cluster(), "limit").await).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -225,10 +231,11 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
         fixture.wait_until_all_processed().await;
         sql.run(&inject_fault.replace("{}", name)).await;
         fixture.terminate_connections_named("pgoutbox:% guard").await;
+        // This is one byte past the current end of the WAL, so confirming the next event's commit is enough to reach it.
         let position = fixture.database.wal_end().await.plus(1);
         fixture.insert(n + 1..=n + 1).await;
         fixture.assert_delivered_up_to(n + 1);
-        // Expect only the event's commit to be confirmed. Without its WAL guard, the relay may not confirm later WAL.
+        // Do not wait for the end of the WAL. While the guard cannot connect, the relay may confirm only up to the event's commit.
         fixture.database.wait_confirmed(position).await;
         relay.wait_for_log(&["cannot write `pgoutbox.relay`"]).await;
 
@@ -242,8 +249,8 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
 /// The first row of a table waits for a catalog check, which needs the guard's connection.
 async fn a_server_without_free_connections_does_not_stall_the_stream(server: Server) {
     let fixture = Fixture::new(Database::create(server, "full").await).await;
-    // The relay tries to renew its connections at this interval. It must not be shorter, because a stall of half of it ends
-    // the session, and the connection limit would prevent a new one.
+    // The guard tries to replace its connection once per `wal_sender_timeout`. A shorter timeout would make the test unreliable: the
+    // relay ends its session after a stall of half the timeout, and the connection limit would prevent a new session.
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&settings).await;
     fixture
@@ -251,10 +258,11 @@ async fn a_server_without_free_connections_does_not_stall_the_stream(server: Ser
         .sql()
         .run(&format!("ALTER ROLE {} CONNECTION LIMIT 0", fixture.database.name()))
         .await;
-    // Wait until the guard has kept its old connection beyond the failed renewal.
-    let is_overdue = "SELECT backend_start < now() - interval '14 s' FROM pg_stat_activity
+    // A connection that is 14 s old shows that the guard has kept it when the renewal after 12 s failed.
+    let has_outlived_renewal =
+        "SELECT backend_start < now() - interval '14 s' FROM pg_stat_activity
                       WHERE datname = current_database() AND application_name LIKE '% guard'";
-    fixture.wait_until_query_is_true(is_overdue).await;
+    fixture.wait_until_query_is_true(has_outlived_renewal).await;
     fixture.insert(1..=1).await;
     fixture.assert_delivered_up_to(1);
 }
@@ -313,13 +321,13 @@ impl Fixture {
     /// Creates the fixture for a database that already has an outbox table.
     async fn with_table(database: Database) -> Self {
         let topics = Topics::new(&kafka_brokers(), "history");
-        // The topic has one partition, one replica and default settings.
-        topics.create("order", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings = Settings::new(&database, &topics).with("monitor.interval", "100ms");
         Relay::init(&settings, &database.admin_url());
         Self { settings, topics, database }
     }
 
+    /// Commits one event of the order `a` for each of `numbers`, with the payload that `payload` returns.
     async fn insert(&self, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             self.database.insert("order", "a", n).await;

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::checker::{History, Workload, judge_topics, read_all_committed};
 use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
 
-/// The values of `source.postgres.mode`.
+/// The values of `source.postgres.mode`: streaming from the WAL, and polling the table.
 const SOURCE_MODES: [&str; 2] = ["wal", "table"];
 
 /// An outbox that can be streamed or polled, and its topic of orders.
@@ -32,6 +32,7 @@ impl Fixture {
         Self::in_database(Database::create(server, "shards").await, mode).await
     }
 
+    /// Creates the outbox table in `database`, without running `init`. `mode` is one of [`SOURCE_MODES`].
     async fn in_database(database: Database, mode: &str) -> Self {
         let table = "CREATE TABLE outbox (
             id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text NOT NULL, aggregate_id text,
@@ -68,7 +69,7 @@ impl Fixture {
         run_command(settings, name, &[arguments, &["--url", &self.database.admin_url()]].concat())
     }
 
-    /// Starts `pgoutbox reshard`, and returns its process without waiting for it to exit.
+    /// Starts `pgoutbox reshard` without waiting for it to exit. The type `Relay` represents any `pgoutbox` process.
     fn start_reshard(&self, to: &ShardSet) -> Relay {
         let arguments = ["--to", &to.count.to_string(), "--url", &self.database.admin_url()];
         Relay::start_command(&to.settings, "reshard", &arguments)
@@ -103,8 +104,14 @@ impl Fixture {
     /// Creates the topic with a limit of 2,000 bytes, and commits event `n` for shard `index` of `count`, with a payload
     /// that exceeds the limit even when compressed.
     async fn insert_oversized_in_shard(&self, index: u16, count: u16, n: u32) {
-        // The topic has one partition and one replica.
-        self.topics.create("order", 1, 1, &[("max.message.bytes", "2000")]).await;
+        self.topics
+            .create(
+                "order",
+                /* partitions */ 1,
+                /* replicas */ 1,
+                &[("max.message.bytes", "2000")],
+            )
+            .await;
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
              SELECT 'order', '{}', 'big', jsonb_build_object('n', {n}, 'pad', string_agg(md5(i::text), ''))
@@ -133,7 +140,8 @@ impl Fixture {
     async fn assert_no_other_set_remains(&self, set: &ShardSet) {
         let slots: Vec<_> = (0..set.count).map(|index| self.slot_name(index, set.count)).collect();
         for object in self.slots_publications_and_states().await {
-            // Take the name after the kind, without the suffix `/state` that a relay's second state row has.
+            // Extract NAME from `KIND NAME` or `KIND NAME/state`. Each relay has two rows in `pgoutbox.relay`, which are called NAME
+            // and `NAME/state`.
             let name = object.split([' ', '/']).nth(1).unwrap();
             assert!(slots.iter().any(|slot| slot == name), "{object} remains");
         }

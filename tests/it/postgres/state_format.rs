@@ -51,7 +51,9 @@ async fn every_command_refuses_a_newer_checkpoint(server: Server) {
 async fn assert_refused(server: Server, sql: &str) {
     let (database, settings) = init_and_edit_state(server, sql).await;
     let exit_code = 1;
-    Refusal::from_run(&settings, &[]).await.assert_error(exit_code, &["state format 3"]);
+    Refusal::from_run(&settings, /* arguments */ &[])
+        .await
+        .assert_error(exit_code, &["state format 3"]);
 
     let commands: [&[&str]; 8] = [
         &["init"],
@@ -69,14 +71,15 @@ async fn assert_refused(server: Server, sql: &str) {
         assert!(format!("{output:?}").contains("state format 3"), "{words:?}: {output:?}");
     }
 
-    // Not even `drop --force` has removed the slot.
+    // The slot still has a confirmed position, so not even `drop --force` has removed it.
     assert!(database.confirmed().await.is_some());
 }
 
 async fn format_0_halts_at_an_undeliverable_event_until_init_enables_parking(server: Server) {
     let (database, settings) = init_and_edit_state(server, TO_FORMAT_0).await;
+    // The state stays in format 0 despite `--init`, until the administrator runs `init` below.
     let mut relay = Relay::start_with(&settings, &["--init"], /* environment */ &[]);
-    database.insert("unrouted", "a", 1).await;
+    database.insert("unrouted", "a", /* event number */ 1).await;
     let status = relay.wait_status("a halt", |status| status["state"] == "halted").await;
     assert_eq!(status["halted_events"][0]["id"], database.event_id(1).await);
     // `hint` is an older name of `fix`, which the status still provides.
@@ -100,15 +103,18 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     database.insert("unrouted", "c", 3).await;
     database.insert("order", "d", 4).await;
 
-    // `--skip` applies to the parked event 1 and to event 3, which has no route either. Event 4 is delivered despite it.
+    // `--skip` names events 1, 3 and 4. It takes effect for the parked event 1, and for the unread event 3, which has no route
+    // either. Event 4 has a route, so it is delivered although it is named.
     let parked = database.event_id(1).await;
-    let live = database.event_id(3).await;
+    let unread = database.event_id(3).await;
     let valid = database.event_id(4).await;
-    let arguments = ["--skip", parked.as_str(), "--skip", live.as_str(), "--skip", valid.as_str()];
+    let arguments =
+        ["--skip", parked.as_str(), "--skip", unread.as_str(), "--skip", valid.as_str()];
     let mut relay = Relay::start_with(&settings, &arguments, /* environment */ &[]);
     assert_eq!(relay.wait_printed(1).await[0]["id"], valid);
     database.wait_parked([2]).await;
-    assert_eq!(relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(2.0));
+    // Events 1 and 3 were skipped.
+    assert_eq!(relay.metric("pgoutbox_events_skipped_total", /* labels */ &[]).await, Some(2.0));
 }
 
 async fn format_0_still_detects_a_lost_slot(server: Server) {

@@ -3,6 +3,10 @@
 //!
 //! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
 //! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
+//!
+//! During an outage, the relay starts to park events once its slot retains more WAL than the *WAL budget*, so that the slot can
+//! advance. Parking writes WAL itself, so it is limited to a tenth of the WAL written during the outage. At that limit, the budget's
+//! state is `capped`.
 
 use pgoutbox::lsn::Lsn;
 use serde_json::{Value, json};
@@ -14,8 +18,11 @@ use crate::support::{
 
 const MIB: u64 = 1 << 20;
 const WINDOW_EVENTS: usize = 200;
-/// A catch-up parks further events, and this limit keeps most of the backlog in the WAL.
+/// The value of `parking.max_events`. During a catch-up, newly read events are parked behind the parked events of their key. This
+/// limit stops that early, so that most of the backlog stays in the WAL.
 const MAX_PARKED_EVENTS: usize = 1000;
+/// A number of events that exceeds the roughly 400 that `park_start_of_backlog` gets parked, by more than a window.
+const EVENTS_PAST_PARKED: usize = 900;
 const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
 const BACKLOG_EVENTS: usize = BACKLOG_TRANSACTIONS * TRANSACTION_EVENTS;
@@ -29,13 +36,13 @@ async fn create_fixture(sink: OutageSink) -> OutageFixture {
     fixture
 }
 
-/// Returns settings under which the backlog takes 40 s, so that a test can act in the middle of it.
+/// Returns settings that deliver 100 events per second. The backlog then takes 40 s, so a test can act in the middle of it.
 fn rate_limited_settings(fixture: &OutageFixture) -> Settings {
     fixture.settings.clone().with("max_rate", 100).with("parking.max_events", MAX_PARKED_EVENTS)
 }
 
-/// Stops the sink, and writes a backlog. The relay parks only about 400 of its events, because parking may take at most a tenth
-/// of the WAL written during the outage. Returns the position after the first 900, which is more than a window past those.
+/// Stops the sink, writes the backlog, and waits until parking is capped, which happens after about 400 events. Returns the WAL
+/// position after the first [`EVENTS_PAST_PARKED`] events. The slot can reach that position only during the catch-up.
 async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -> Lsn {
     fixture.sink.stop().await;
     let mut transaction_ends = Vec::new();
@@ -43,14 +50,15 @@ async fn park_start_of_backlog(fixture: &mut OutageFixture, relay: &mut Relay) -
         fixture.write(TRANSACTION_EVENTS as u64, 50, 0).await;
         transaction_ends.push(fixture.database.wal_end().await);
     }
-    // Parking begins only once that limit allows a whole window, so add unrelated WAL.
+    // Add unrelated WAL, because the relay parks nothing until a tenth of the outage's WAL is enough for a whole window of events.
     fixture.write(0, 1, 2 * MIB).await;
     let has_reached_cap = |status: &Value| {
         let parked_events = status["parked"]["events"].as_u64().unwrap_or(0);
         status["wal_budget"]["state"] == "capped" && parked_events > 0
     };
     relay.wait_status("some events to be parked", has_reached_cap).await;
-    transaction_ends[900 / TRANSACTION_EVENTS - 1]
+    let transactions_past_parked = EVENTS_PAST_PARKED / TRANSACTION_EVENTS;
+    transaction_ends[transactions_past_parked - 1]
 }
 
 /// Stops the sink, and writes events with enough unrelated WAL for the relay to park all of them.
@@ -65,18 +73,18 @@ async fn park_events(fixture: &mut OutageFixture, events: u64) {
 }
 
 async fn delivered_count(relay: &Relay) -> usize {
-    relay.counter("pgoutbox_events_delivered_total", &[]).await as usize
+    relay.counter("pgoutbox_events_delivered_total", /* labels */ &[]).await as usize
 }
 
 /// Waits for the slot to reach `position`, and asserts that the relay is still far from the end of the backlog by then.
 async fn assert_confirmed_within_backlog(fixture: &OutageFixture, relay: &Relay, position: Lsn) {
     fixture.database.wait_confirmed(position).await;
     let delivered = delivered_count(relay).await;
-    // The relay reads ahead of its deliveries, and reading the whole backlog would release the slot too. The margin
-    // covers the events that may be read but undelivered: the parked ones and a few windows.
-    let unread_margin = MAX_PARKED_EVENTS + 3 * WINDOW_EVENTS;
+    // The slot must advance before the relay has read the whole backlog. The test sees only deliveries, and reading is ahead of
+    // those by at most the parked events and a few windows.
+    let max_read_ahead = MAX_PARKED_EVENTS + 3 * WINDOW_EVENTS;
     assert!(
-        delivered < BACKLOG_EVENTS - unread_margin,
+        delivered < BACKLOG_EVENTS - max_read_ahead,
         "the slot stood still for {delivered} events"
     );
 }
@@ -96,8 +104,10 @@ async fn the_slot_advances_and_a_graceful_stop_repeats_at_most_a_window() {
     assert!(duplicates <= WINDOW_EVENTS, "{duplicates} events were repeated");
 }
 
-/// An unused physical slot plays the standby. The extension `pg_failover_slots` is not installed, so its setting holds
-/// back only the relay, and not the walsender.
+/// The relay removes parked events from the database as it delivers them. It must not confirm later events until the standbys have
+/// that removal, because a failover would bring the parked events back. Two unused physical slots represent the standbys. They are
+/// listed in a setting of `pg_failover_slots`, which the relay honors. That extension is not installed, so the walsender does not
+/// wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_events() {
     let mut fixture = create_fixture(OutageSink::webhook().await).await;
@@ -117,7 +127,7 @@ async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_eve
         fixture.database.sql().run(&advance).await;
     };
 
-    // While only one standby keeps up, the slot waits, although deliveries are well past the 900th event.
+    // While only one standby keeps up, the slot waits, although deliveries are well past `EVENTS_PAST_PARKED`.
     wait_while_progressing("1,200 events to be delivered", async || {
         flush_on("near").await;
         let delivered = delivered_count(&relay).await;
@@ -167,6 +177,7 @@ async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
     standby.promote().await;
     relay.kill();
     let _relay = Relay::start(&fixture.settings);
+    // This is `verify` with a given number of events, because the fixture's server can no longer be asked for it.
     fixture.verify_count(BACKLOG_EVENTS).await;
 }
 
@@ -254,6 +265,7 @@ async fn a_resend_waits_for_the_events_that_an_outage_has_parked() {
     assert!(resend.wait_exit().await.success(), "{}", resend.log());
     let finished = relay.wait_for_log(&["resend finished"]).await;
     let finished: Value = serde_json::from_str(&finished).unwrap();
+    // The resend covers the 20 events from before the outage, and the 30 that were parked.
     assert_eq!(finished["sent"], 20 + 30, "{finished}");
     assert_eq!(finished["keys_left_out"], 0, "{finished}");
     fixture.verify().await;

@@ -1,4 +1,6 @@
 //! Tests that `pgoutbox resend` handles table and column names that need quoting, and keys of unusual types.
+//!
+//! `resend` runs that command, and waits until it has succeeded. The relay adds `RESENT_HEADER` only to resent records.
 
 use serde_json::json;
 
@@ -8,7 +10,7 @@ use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, 
 on_postgres!(events_of_tables_with_quoted_names_are_resent);
 
 async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
-    let database = Database::create(server, "a21r").await;
+    let database = Database::create(server, /* name hint */ "a21r").await;
     let sql = database.sql();
     sql.run(
         r#"CREATE SCHEMA "Sales Ops"; CREATE SCHEMA billing; CREATE TYPE kind AS ENUM ('Customer Account');
@@ -21,9 +23,8 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
     )
     .await;
 
-    let topics = Topics::new(&kafka_brokers(), "a21r");
-    // The topic has one partition and one replica.
-    topics.create("all", 1, 1, &[]).await;
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a21r");
+    topics.create("all", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let columns = json!({"id": "Id", "aggregate_type": "aggregateType", "aggregate_id": "aggregateId",
                          "payload": "pay\"load"});
     let tables = json!([
@@ -50,6 +51,7 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
     ))
     .await;
     let mut reader = Reader::new(&topics);
+    // The three tables have 3, 2 and 2 rows.
     let originals = reader.read_count(7).to_vec();
 
     // This runs a resend, and returns the sorted payloads that it has sent. Boolean payloads appear as `t` and `f`.
@@ -71,8 +73,9 @@ async fn events_of_tables_with_quoted_names_are_resent(server: Server) {
     assert_eq!(resent_payloads(&["--id", "7"]), ["{\"n\": 1}", "{\"n\": 2}"]);
     // The ordering key of `billing.outbox` has two columns, whose values are joined with a slash.
     assert_eq!(resent_payloads(&["--key", "true/k"]), ["bill", "paid"]);
+    // `--key` also matches the aggregate ID. Aggregate 13 has the last event of its ordering key, so no other event follows.
     assert_eq!(resent_payloads(&["--aggregate-type", "Customer Account", "--key", "13"]), ["paid"]);
-    // An event with a NULL key has no later events that must follow it.
+    // This selects the first row of `public.outbox`. Rows with a NULL key have no order, so the second row is not resent with it.
     assert_eq!(resent_payloads(&["--id", &id(1), "--aggregate-type", "order"]), ["t"]);
 }
 

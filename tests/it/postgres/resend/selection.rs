@@ -3,6 +3,9 @@
 //! Event `n` has the payload `{"n": n}`, and is inserted with an aggregate type, which selects its topic, and a key.
 //! A `Fixture` is an initialized, empty outbox with the topics `order` and `payment`, of three partitions each. A record's
 //! timestamp is its row's creation time. `Reader::read_count` waits until that many records have arrived in total.
+//!
+//! `resend` runs the command, which must succeed, and returns its output. `try_resend` returns the output of a failure as an `Err`.
+//! The string passed to `Fixture::new` only becomes part of the names of the database and the topics.
 
 use super::{Fixture, RESENT_HEADER, resend, try_resend, wait_resend_done};
 use crate::postgres::polling::PolledOutbox;
@@ -60,6 +63,7 @@ async fn another_key_with_the_same_ids_is_not_resent(server: Server) {
     fixture.database.sql().run(allow_repeated_ids).await;
     let _relay = Relay::streaming(&fixture.settings).await;
     fixture.insert_events("order", "a", 1..=2).await;
+    // Give key `b` two events with the same IDs as those of key `a`. Both have the number 3.
     let copy = r#"INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) SELECT id, 'order', 'b', type, '{"n": 3}' FROM outbox"#;
     fixture.database.sql().run(copy).await;
     let mut reader = Reader::new(&fixture.topics);
@@ -95,8 +99,7 @@ async fn the_only_option_is_refused_for_a_compacted_topic(server: Server) {
 
 async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
     let fixture = Fixture::new(server, "time").await;
-    // The topic has one partition and one replica.
-    fixture.topics.create("rebuild", 1, 1, &[]).await;
+    fixture.topics.create("rebuild", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let _relay = Relay::streaming(&fixture.settings).await;
     // Event `n` is created at `n` o'clock UTC. Each has its own key, because a resend includes a key's later events.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
@@ -126,6 +129,7 @@ async fn a_resend_requested_without_a_relay_runs_when_one_starts(server: Server)
     reader.read_count(3);
     assert!(relay.terminate().await.success());
 
+    // The full ordering key consists of the aggregate type and the aggregate ID.
     let output = resend(&fixture.settings, &["--key", "order/a", "--no-wait"]);
     assert!(output.contains("pending until a relay is started"), "{output}");
     let output = try_resend(&fixture.settings, &["--all"]).unwrap_err();
@@ -152,6 +156,7 @@ async fn a_canceled_resend_leaves_no_key_incomplete(server: Server) {
     reader.read_count(1000);
 
     resend(&fixture.settings, &["--all", "--rate", "20", "--no-wait"]);
+    // Wait for the first resent record, which follows the 1,000 originals.
     reader.read_count(1001);
     let output = resend(&fixture.settings, &["--cancel"]);
     assert!(output.contains("canceled"), "{output}");
@@ -159,6 +164,7 @@ async fn a_canceled_resend_leaves_no_key_incomplete(server: Server) {
     let mut sent = resent_numbers(&mut reader, &fixture.topics.name("order"));
     sent.sort_unstable();
     assert!(!sent.is_empty() && sent.len() < 1000, "{}", sent.len());
+    // The keys have the events 0 to 9, 10 to 19, and so on.
     for key_events in sent.chunks(10) {
         let first = key_events[0];
         let is_whole_key = key_events.iter().copied().eq(first..first + 10) && first % 10 == 0;
@@ -181,7 +187,7 @@ async fn a_polling_relay_resends_events(server: Server) {
     assert_eq!((resent.text(), resent.timestamp), (original.text(), original.timestamp));
 }
 
-/// The resend skips such a key. Its parked events, which include its newest, are delivered later.
+/// Event 5 is too large for the topic and is parked, so the resend skips its key `a`, and sends only the events of key `b`.
 async fn a_key_with_parked_events_is_left_out(server: Server) {
     let fixture = Fixture::new(server, "parked").await;
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -205,7 +211,8 @@ async fn a_key_with_parked_events_is_left_out(server: Server) {
     assert_eq!(resent_numbers(&mut reader, &fixture.topics.name("order")), [3, 4]);
 }
 
-/// Event 5 is nine days old. The topic accepts it at first, but is limited to records of the last day before the resend.
+/// Event 5 is nine days old, and is delivered normally. The topic is then limited to records of the last day (86,400,000 ms), so it
+/// rejects that event during the resend. The command must name the event, and resend the other eight.
 async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
     let fixture = Fixture::new(server, "untimely").await;
     let _relay = Relay::streaming(&fixture.settings).await;
@@ -219,9 +226,11 @@ async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
 
     fixture.topics.configure("order", &[("message.timestamp.before.max.ms", "86400000")]).await;
     let output = resend(&fixture.settings, &["--all"]);
-    let old = "SELECT id FROM outbox WHERE payload->>'n' = '5'";
-    let old = fixture.database.sql().value(old).await.unwrap();
-    for part in ["8 of 9 events", "1 event\n", &old, "message.timestamp.before.max.ms", "done"] {
+    let id_query = "SELECT id FROM outbox WHERE payload->>'n' = '5'";
+    let rejected_id = fixture.database.sql().value(id_query).await.unwrap();
+    for part in
+        ["8 of 9 events", "1 event\n", &rejected_id, "message.timestamp.before.max.ms", "done"]
+    {
         assert!(output.contains(part), "{part}: {output}");
     }
     let mut sent = resent_numbers(&mut reader, &fixture.topics.name("order"));

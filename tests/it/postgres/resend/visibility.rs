@@ -1,10 +1,13 @@
 //! Tests that a resend waits until queries see every transaction whose events may have been delivered, and for no others.
 //!
 //! The slot delivers a commit that is still waiting for a synchronous standby, although queries cannot see its rows yet.
-//! A resend that read the table at that time would end the key on an older event.
+//! A resend that read the table at that time would miss the newest event, so consumers would receive an older event of the key last.
 //!
 //! The relay prints its events, and `wait_printed(n)` returns them once there are `n`. `resend` runs `pgoutbox resend`,
 //! and `with_short_waits` shortens the relay's waits between retries.
+//!
+//! A resend orders rows by the column `seq`, which each test adds to the outbox. `wait_resend_done` waits until the resend has
+//! ended.
 
 use serde_json::Value;
 
@@ -29,6 +32,7 @@ async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
         .await;
     sql.run(INSERT).await;
     sql.run("UPDATE outbox SET xid = (xid::text::bigint + 100000000)::text::xid8").await;
+    // The relay polls the table, and `--existing send` makes it deliver the row that was written before `init`.
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
     let arguments = ["--existing", "send", "--url", &database.admin_url()];
     let init = Relay::command(&settings, "init", &arguments);
@@ -40,11 +44,12 @@ async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
 
     wait_resend_done(&database).await;
     let printed = relay.wait_printed(2).await;
+    // The second printed event is the resent copy of the first.
     assert_eq!(ids(&printed[1..]), ids(&printed[..1]));
 }
 
 async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) {
-    let postgres = PrivatePostgres::start(server, &[]).await;
+    let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "standby").await;
     database.create_outbox().await;
     let sql = database.sql();
@@ -55,18 +60,19 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     sql.run(INSERT).await;
     let visible_rows = write_until_a_commit_waits(&database).await;
     // The relay also delivers the one row whose commit is waiting.
-    let live = relay.wait_printed(visible_rows + 1).await;
+    let originals = relay.wait_printed(visible_rows + 1).await;
 
     resend(&settings, &["--all", "--no-wait"]);
     wait_until_resend_reports_the_standby(&database).await;
     resend(&settings, &["--cancel", "--no-wait"]);
     wait_resend_done(&database).await;
-    assert_eq!(relay.printed().len(), live.len(), "rows were resent without the newest one");
+    assert_eq!(relay.printed().len(), originals.len(), "rows were resent without the newest one");
 
+    // Without a synchronous standby, the waiting commit completes. A resend then repeats every event, in the original order.
     sql.alter_system("synchronous_standby_names", "").await;
     resend(&settings, &["--all"]);
-    let printed = relay.wait_printed(2 * live.len()).await;
-    assert_eq!(ids(&printed[live.len()..]), ids(&live));
+    let printed = relay.wait_printed(2 * originals.len()).await;
+    assert_eq!(ids(&printed[originals.len()..]), ids(&originals));
 }
 
 async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(server: Server) {
@@ -80,7 +86,8 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
     let mut first = Relay::streaming(&settings).await;
     sql.run(INSERT).await;
     let visible_rows = write_until_a_commit_waits(&database).await;
-    let live = first.wait_printed(visible_rows + 1).await;
+    // The relay also delivers the one row whose commit is waiting.
+    let originals = first.wait_printed(visible_rows + 1).await;
     database.wait_confirmed(database.wal_end().await).await;
     assert!(first.terminate().await.success());
 
@@ -94,7 +101,7 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
 
     sql.alter_system("synchronous_standby_names", "").await;
     wait_resend_done(&database).await;
-    assert_eq!(ids(&second.wait_printed(live.len()).await), ids(&live));
+    assert_eq!(ids(&second.wait_printed(originals.len()).await), ids(&originals));
 }
 
 /// Waits until the resend's stored progress gives the synchronous standby as its reason for waiting.

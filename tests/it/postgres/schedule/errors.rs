@@ -3,6 +3,9 @@
 //! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
 //! overdue. `add_events` takes comma-separated types and the delay, and uses the key `k`. `wait_for_event_types` waits
 //! until the relay has printed the given number of events, and returns their types.
+//!
+//! The fixture has an initialized outbox with its schedule table, and the settings of a relay that prints its events. `run_command`
+//! returns a command's output, or its error text. `check` runs `pgoutbox check`, and returns its findings.
 
 use serde_json::json;
 
@@ -19,8 +22,9 @@ on_postgres!(
     the_fix_for_a_replaced_enum_works
 );
 
-/// Makes the outbox reject three event types: `checked` by a check constraint, `unknown` by a deferred foreign key, and
-/// `discarded` by a trigger that returns NULL. The trigger works only with the default `search_path`.
+/// Makes the outbox reject three event types: `checked` by a check constraint, `unknown` by a deferred foreign key, and `discarded`
+/// by a trigger that returns NULL. The trigger names `kinds` without a schema, so it also tests that the relay moves rows under the
+/// default `search_path`.
 const REJECT_THREE_TYPES_SQL: &str = "
     CREATE TABLE kinds (name text PRIMARY KEY);
     INSERT INTO kinds VALUES ('a'), ('b'), ('checked'), ('discarded');
@@ -45,6 +49,7 @@ async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) 
     .await;
 
     // The stored errors start with the SQLSTATEs check_violation, foreign_key_violation and raise_exception.
+    // The relay raises the last one itself, when it finds that a trigger has discarded the row.
     assert_eq!(
         fixture
             .query_value(&format!(
@@ -61,12 +66,13 @@ async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) 
                 && status["monitor"]["schedules"][0]["failed_rows"] == 3
         })
         .await;
-    assert_eq!(relay.metric("pgoutbox_schedule_failed_rows", &[]).await, Some(3.0));
+    assert_eq!(relay.metric("pgoutbox_schedule_failed_rows", /* labels */ &[]).await, Some(3.0));
 
     // Correct the rows, and retry them with the statement that `wait` has suggested.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET event_type = 'a'")).await;
     let retry_sql = error.split('`').find(|part| part.starts_with("UPDATE")).unwrap();
     fixture.run_sql(retry_sql).await;
+    // The three corrected events follow `a` and `b`.
     relay.wait_printed(5).await;
 }
 
@@ -75,7 +81,7 @@ async fn a_missing_partition_is_retried(server: Server) {
                      PARTITION BY LIST (event_type);
                  CREATE TABLE b PARTITION OF outbox FOR VALUES IN ('b')";
     let fixture = Fixture::with_setup_sql(server, table, |settings| settings).await;
-    // These 120 rows have no partition. They are more than the relay can record as failed, or retry, in one pass.
+    // These 120 rows have no partition. They take several batches, because a batch records at most 50 failures and retries 25 rows.
     fixture.run_sql(&format!("INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at) SELECT 'order', n, 'a', now() FROM generate_series(1, 120) AS n")).await;
     fixture.add_events("b", "0").await;
     let mut relay = Relay::start(&fixture.settings);
@@ -83,6 +89,7 @@ async fn a_missing_partition_is_retried(server: Server) {
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["b"]);
 
     fixture.run_sql("CREATE TABLE a PARTITION OF outbox FOR VALUES IN ('a')").await;
+    // The 120 retried events follow `b`.
     assert_eq!(wait_for_event_types(&mut relay, 121).await[120], "a");
 }
 
@@ -115,7 +122,7 @@ async fn an_unreadable_schedule_fails_wait_but_not_trace(server: Server) {
     fixture.add_events("hidden", "0").await;
     assert!(fixture.run_command("wait", &[]).unwrap_err().contains("row-level security"));
     assert!(fixture.run_command("trace", &["--key", "k"]).unwrap().contains("delivered"));
-    // For a key without any other event, `trace` has no answer without the schedule table.
+    // The key `other` has no event in the outbox. It might have one in the unreadable schedule table, so `trace` must fail.
     assert!(
         fixture.run_command("trace", &["--key", "other"]).unwrap_err().contains(SCHEDULE_TABLE)
     );
@@ -139,7 +146,8 @@ async fn the_fix_for_a_replaced_enum_works(server: Server) {
 async fn moving_stops_while_the_columns_differ(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.add_events("a", "-1 hour").await;
-    // Backdate the row's creation, so that it counts as an hour overdue, and give `payload` another type than in the outbox.
+    // A row is overdue from the later of its due time and its creation, so backdate the creation too. Then give `payload` another
+    // type than in the outbox, which stops the moves. The outbox's additional column `harmless` must not stop them.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {SCHEDULE_TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
 
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -148,8 +156,10 @@ async fn moving_stops_while_the_columns_differ(server: Server) {
     browser.open(&format!("http://127.0.0.1:{}/", fixture.settings.http_port())).await;
     browser.wait_for("body", &["1 overdue event", "has another type in the outbox"]).await;
     let overdue_seconds = relay.metric("pgoutbox_schedule_overdue_seconds", &[]).await;
+    // The row has been overdue for an hour, with a tolerance of one second.
     assert!(overdue_seconds.is_some_and(|seconds| seconds > 3599.0));
 
+    // `check` gets another HTTP port, because the running relay occupies the configured one.
     let fix = check(&fixture.settings.clone().with_free_http_port())
         .await
         .expect_finding_and_get_fix("warning", &["column `payload`"]);

@@ -3,6 +3,9 @@
 //!
 //! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
 //! overdue. `add_events` takes comma-separated types and uses the key `k`.
+//!
+//! The fixture has a database and the settings of a relay that prints its events. Its `init` creates the outbox and the schedule
+//! table. `wait_for_event_types` waits for the given total number of events, and returns their types. `check` runs `pgoutbox check`.
 
 use serde_json::json;
 
@@ -15,7 +18,7 @@ on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
 
 /// While a subscription fills the schedule table, the subscriber's relay must leave the due rows to the publisher's relay.
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
-    let cluster = PrivatePostgres::start(server, &[]).await;
+    let cluster = PrivatePostgres::start(server, /* settings */ &[]).await;
     let publisher = Fixture::uninitialized_on(&cluster).await;
     let subscriber = Fixture::uninitialized_on(&cluster).await;
     publisher.init().unwrap();
@@ -40,6 +43,7 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
         .run_sql(&format!("DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'cancelled'"))
         .await;
     publisher.add_events("pending", "1 day").await;
+    // Once `pending` has reached the subscriber, so has the earlier deletion of `cancelled`.
     subscriber.wait_for_scheduled_row("event_type = 'pending'").await;
     subscriber.run_sql("DROP SUBSCRIPTION move").await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["due"]);
@@ -63,7 +67,8 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
          ALTER DATABASE {name} OWNER TO admin; GRANT CREATE ON SCHEMA public TO app"
     ))
     .await;
-    let url = cluster.cluster().url_for_role("admin", "admin", &name);
+    let url = cluster.cluster().url_for_role("admin", /* password */ "admin", &name);
+    // This runs a command as the role `admin`, asserts that it succeeds without a warning, and returns its output.
     let as_admin = |settings: &Settings, command: &str, arguments: &[&str]| {
         let output = Relay::command(settings, command, &[arguments, &["--url", &url]].concat());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -71,6 +76,7 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
         text
     };
 
+    // The application creates the outbox from the printed migration, and so becomes its owner.
     let printed_migration = Relay::command(
         &Settings::stdout(&fixture.database),
         "init",
@@ -85,6 +91,7 @@ async fn a_whole_life_cycle_needs_no_superuser(server: Server) {
     fixture.settings =
         fixture.settings.with("source.postgres.tables.0.retention", json!({"keep": "1h"}));
     as_admin(&fixture.settings, "init", &["--create-table", "--partitioned"]);
+    // Retention needs receipts, so `init` has created their tables too.
     assert_eq!(
         fixture.query_value("SELECT count(*) > 0 FROM pg_tables WHERE tablename ~ 'receipt'").await,
         "t"

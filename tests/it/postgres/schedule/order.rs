@@ -6,6 +6,8 @@
 //!
 //! The fixture is a database with an outbox and its schedule table, and the settings of a relay that prints its events.
 //! `add_events_for_key` takes the key first. `wait_for_event_types` waits for a number of events, and returns their types.
+//!
+//! Tests that keep a transaction open use a private server, because that transaction would delay the slot creation of other tests.
 
 use serde_json::json;
 
@@ -23,11 +25,12 @@ on_each_postgres!(a_mass_cancellation_delays_only_its_keys);
 
 /// The outbox has a foreign key to the aggregate's row, so the application's lock on that row blocks the move.
 async fn a_locked_aggregate_keeps_its_order(server: Server) {
-    let postgres = PrivatePostgres::start(server, &[]).await;
+    let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
     fixture.run_sql("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
-    // The events 1 to 40 became due 100 ms apart. Older rows are retried less often, so newer ones could overtake them.
+    // The events 1 to 40 became due 100 ms apart. The longer a row is overdue, the longer the relay waits before retrying it.
+    // A relay that ignored the key's order would therefore move the newer rows first.
     fixture.run_sql(&format!(
         "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, aggregate_id, event_type, deliver_at, schedule_created_at)
          SELECT 'order', 'k', n, at, at FROM generate_series(1, 40) AS n, LATERAL (SELECT now() - (40 - n) * interval '100 ms' AS at) AS due"
@@ -41,6 +44,7 @@ async fn a_locked_aggregate_keeps_its_order(server: Server) {
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);
     application.run("COMMIT").await;
     fixture.add_events("41", "0").await;
+    // The first of the 42 events is `free`, and the events 1 to 41 must follow it in order.
     assert_eq!(
         wait_for_event_types(&mut relay, 42).await[1..],
         Vec::from_iter((1..=41).map(|n| n.to_string()))
@@ -52,12 +56,13 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
     fixture.add_events("earlier,held", "-1 min").await;
-    // The followers are more than the relay moves in one batch.
+    // The followers are more than the 2,500 rows that the relay moves in one batch at most.
     fixture.add_events(&["follower"; 3000].join(","), "-1 min").await;
     fixture.add_events_for_key("conflicting", &["conflicting"; 100].join(","), "0").await;
     fixture.add_events_for_key("free", "free", "0").await;
 
-    // The open transaction locks the row `held`, and occupies the outbox IDs of the `conflicting` rows.
+    // The open transaction locks the row `held`, and inserts outbox rows with the IDs of the `conflicting` rows.
+    // Moving a `conflicting` row therefore blocks on the outbox's primary key.
     let application = fixture.database.connect().await;
     application.run(&format!(
         "BEGIN; DELETE FROM {SCHEDULE_TABLE} WHERE event_type = 'held';
@@ -74,8 +79,8 @@ async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
     assert_eq!(sent, ["earlier", "free", "held", "follower"]);
 }
 
-/// The first row of key `k` is waiting for a retry. Five rows of other keys then fail, which makes the relay's next scan
-/// resume between that row and its follower. The follower must still wait.
+/// The first row of key `k` is waiting for a retry. Five rows of other keys, which are due between that row and its follower, then
+/// fail. The relay's next scan of the schedule resumes after the first row of `k`, but the follower must still wait for that row.
 async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) {
     let fixture = Fixture::initialized(server).await;
     fixture.run_sql(
@@ -97,12 +102,14 @@ async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) 
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);
 }
 
-/// An uncommitted deletion locks more rows than one scan of the schedule visits, and more keys than the relay remembers
-/// as delayed. The relay must still reach `free`, and keep `follower` behind `held`.
+/// The relay limits both the rows that one scan of the schedule visits (20,000), and its list of keys with a locked row (512 KiB).
+/// An uncommitted deletion locks enough rows to exceed both limits. The relay must still reach `free`, and keep `follower` behind
+/// `held`.
 async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let fixture = Fixture::uninitialized_on(&postgres).await;
     fixture.init().unwrap();
+    // The second number applies in the long soak run.
     let rows: u64 = small_unless_soak(45_000, 5_000_000);
     fixture.add_events("held", "-1 hour").await;
     fixture.run_sql(&format!(
@@ -130,7 +137,9 @@ async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
 
 async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
     let webhook = HttpMock::start(|request| {
-        (if request.contains("failing") { 500 } else { 200 }, String::new())
+        let status_code = if request.contains("failing") { 500 } else { 200 };
+        let body = String::new();
+        (status_code, body)
     })
     .await;
     let sinks = json!({"out": {"http": {"url": webhook.url}}});
@@ -145,6 +154,8 @@ async fn a_failing_event_does_not_stop_the_schedule(server: Server) {
     .await;
 }
 
+/// Removing the table `other` from the publication, which is named after the database, halts the relay. The scheduled events of
+/// `outbox` must still be moved and delivered.
 async fn an_unpublished_table_does_not_stop_the_schedule(server: Server) {
     let tables = json!([{"table": "public.outbox", "schedule": true}, {"table": "public.other"}]);
     let fixture =

@@ -4,6 +4,9 @@
 //! overdue. `add_events` takes comma-separated types and uses the key `k`.
 //! `fixture.init` and `run_command` return the command's output, or its error text. `wait_for_event_types` waits until
 //! the relay has printed the given number of events, and returns their types.
+//!
+//! The fixture configures the outbox `public.outbox` with the schedule table `pgoutbox.scheduled_outbox`. Its `init` passes
+//! `--create-table`, and so creates the configured outbox if that is missing.
 
 use super::{Fixture, wait_for_event_types};
 use crate::support::{Relay, Server};
@@ -15,7 +18,7 @@ on_postgres!(
 );
 
 async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: Server) {
-    let mut fixture = Fixture::uninitialized_with_setup_sql(server, "").await;
+    let mut fixture = Fixture::uninitialized_with_setup_sql(server, /* setup_sql */ "").await;
     // The outbox's name has a quote, a format specifier and dollar-quote tags, each of which could break generated SQL.
     fixture.settings = fixture
         .settings
@@ -25,6 +28,7 @@ async fn the_printed_migrations_create_a_usable_schedule_under_any_name(server: 
             serde_json::json!({"table": "scheduled_outbox"}),
         );
     fixture.run_sql(&fixture.run_command("init", &["--print", "--migration"]).unwrap()).await;
+    // The full migration has succeeded. Drop its schedule table, so that the `--schedule-only` migration must create it again.
     fixture.run_sql("DROP SCHEMA pgoutbox CASCADE").await;
     fixture
         .run_sql(
@@ -47,6 +51,7 @@ async fn init_refuses_a_publication_of_all_tables_and_row_level_security(server:
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables.0.schedule", serde_json::json!({"allow_published": true}));
+    // The failed `init` has already created the outbox. With the publication allowed, only row-level security is refused.
     fixture.run_sql("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY").await;
     assert!(fixture.init().unwrap_err().contains("row-level security"));
     fixture.run_sql("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY").await;
@@ -64,7 +69,8 @@ async fn a_schedule_belongs_to_one_outbox(server: Server) {
     assert!(fixture.init().unwrap().contains("belongs to the outbox `public.outbox`"));
     assert!(fixture.run_command("wait", &[]).unwrap_err().contains("belongs to"));
 
-    // Once `outbox` is renamed, `init` reports the orphaned schedule table. `events` takes it over if it names it explicitly.
+    // Once `outbox` is renamed, its schedule table has no outbox. With `schedule: true`, `init` only reports that. If the
+    // configuration of `events` names that schedule table, `events` takes it over, together with the pending event.
     fixture.run_sql("ALTER TABLE outbox RENAME TO retired").await;
     let with_explicit_schedule_table = fixture.settings.clone();
     fixture.settings = fixture.settings.with("source.postgres.tables.0.schedule", true);

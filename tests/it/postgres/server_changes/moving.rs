@@ -2,6 +2,10 @@
 //!
 //! A `Fixture` has an outbox with the serial column `seq`, a topic with one partition, and a relay's settings, for which
 //! `init` has run. Event N has the payload `{"n": N}`.
+//!
+//! `fixture.insert` and `insert_on` commit one event for each number, the latter through a given connection.
+//! `assert_delivered_up_to(n)` waits for the events 1 to `n` and checks their order, but allows duplicates. The string passed to
+//! `Database::create_on` only becomes part of the database's name.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
@@ -9,7 +13,7 @@ use crate::support::{postgres_client, run_to_end};
 /// `pg_upgrade` discards the slots of a server before PostgreSQL 17, so the relay is dropped and initialized again.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrading_a_server_before_version_17_delivers_each_event_once() {
-    let old = PrivatePostgres::start(Server::Oldest, &[]).await;
+    let old = PrivatePostgres::start(Server::Oldest, /* settings */ &[]).await;
     let mut fixture = Fixture::new(Database::create_on(&old.cluster(), "major").await).await;
     fixture.deliver_three_events_and_drop_relay().await;
     fixture.database.disconnect().await;
@@ -38,6 +42,7 @@ async fn moving_by_logical_replication_delivers_each_event_once() {
         "ALTER TABLE outbox ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
     fixture.database.sql().run(add_xid_column).await;
 
+    // Copy the schema to the target, and then replicate the rows.
     let schema = tempfile::NamedTempFile::new().unwrap();
     let only_schema = ["--schema-only", "--no-owner", "--no-privileges", "--no-publications", "-f"];
     run_to_end(postgres_client("pg_dump").args(only_schema).arg(schema.path()).arg(&source_url));

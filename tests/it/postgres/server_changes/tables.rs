@@ -2,6 +2,9 @@
 //!
 //! The fixture has the table `outbox`, a Kafka topic, and the settings of a relay for which `init` has run. Its `insert`
 //! commits one event for each number. The publication and the relay's role are named after the database.
+//!
+//! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. `code_spans` returns the parts of a text that
+//! are between backticks, and `apply_fix` runs such parts as commands or SQL.
 
 use serde_json::json;
 
@@ -96,7 +99,8 @@ async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: S
     let sql = fixture.database.sql();
     sql.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.other"}]);
-    // The relay sends a status update after a quarter of this timeout, and reconnects after a stall of half of it.
+    // The test waits for status updates, which this `wal_sender_timeout` makes the relay send every 4 s. A shorter timeout would risk
+    // a reconnect on a busy machine, because the relay reconnects after a stall of half the timeout.
     fixture.settings = fixture
         .settings
         .with("source.postgres.tables", tables)
@@ -112,6 +116,7 @@ async fn the_slot_does_not_advance_while_the_publication_omits_a_table(server: S
     fixture.assert_delivered_up_to(1);
     let assert_slot_not_advanced =
         async |_| assert!(fixture.database.confirmed().await.unwrap() <= before);
+    // Repeat the assertion until the relay has sent three more status updates, each of which could have advanced the slot.
     let status_updates = 3;
     fixture.database.check_during_status_updates(status_updates, assert_slot_not_advanced).await;
 

@@ -5,6 +5,9 @@
 //!
 //! The fixture has an initialized outbox and a Kafka topic. Its `insert` commits one event for each number, and
 //! `apply_fix` runs each command or SQL statement that a text has between backticks.
+//!
+//! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. Event `n` has the payload `payload(n)`, and
+//! the outbox numbers its rows in the column `seq`.
 
 use super::{Fixture, payload};
 use crate::support::{Database, Reader, Relay, Server, deduplicated_texts, wait_until};
@@ -53,7 +56,8 @@ async fn an_untranslatable_row_halts_the_stream_until_the_printed_fix_skips_it(s
         .await
     };
     let fix = wait_for_halt_at(&bad_ids[0]).await;
-    // The halted relay checks again without restarting replication, which would redeliver event 3 each time.
+    // A halted relay periodically checks whether the cause is gone, and logs `halted` each time. It must not restart replication for
+    // that check, because each restart would redeliver event 3, which precedes the bad row in its transaction.
     wait_until("a second look", async || {
         (relay.log().matches("\"message\":\"halted\"").count() >= 2).then_some(())
     })

@@ -2,6 +2,9 @@
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 //! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2.
+//!
+//! `init_set` runs `init` for a set, but starts no relay. The relay's role is named after the database. A shard's stored state is
+//! two rows of `pgoutbox.relay`, whose `slot` is the slot's name, with and without the suffix `/state`.
 
 use serde_json::{Value, json};
 
@@ -17,7 +20,7 @@ on_postgres!(
 async fn clean_waits_for_a_stopped_shard(server: Server) {
     let fixture = fixture_with_delete_grant(server, "wal").await;
     let set = fixture.init_set(2);
-    let _first = set.start_shard(0);
+    let _shard_0 = set.start_shard(0);
     insert_expired_in_shard(&fixture, 0).await;
     insert_expired_in_shard(&fixture, 1).await;
     wait_shard_processed(&fixture, 0).await;
@@ -32,11 +35,12 @@ async fn clean_waits_for_a_stopped_shard(server: Server) {
         format!("SELECT 1 FROM outbox WHERE aggregate_id = '{}'", fixture.key_in_shard(1, 2).await);
     assert!(fixture.database.sql().value(&kept).await.is_some());
 
-    let _second = set.start_shard(1);
+    let _shard_1 = set.start_shard(1);
     clean_until_empty(&fixture, &set).await;
     Reader::new(&fixture.topics).read_count(2);
 }
 
+/// Shard 0 never gets a row. Its progress must advance nevertheless, so that the row of shard 1 can be deleted.
 async fn a_quiet_shard_does_not_block_clean(server: Server) {
     for mode in SOURCE_MODES {
         let fixture = fixture_with_delete_grant(server, mode).await;
@@ -50,7 +54,7 @@ async fn a_quiet_shard_does_not_block_clean(server: Server) {
 async fn clean_deletes_nothing_until_init_restores_a_missing_state(server: Server) {
     let fixture = fixture_with_delete_grant(server, "table").await;
     let set = fixture.init_set(2);
-    let _first = set.start_shard(0);
+    let _shard_0 = set.start_shard(0);
     insert_expired_in_shard(&fixture, 0).await;
     insert_expired_in_shard(&fixture, 1).await;
     wait_shard_processed(&fixture, 0).await;
@@ -64,7 +68,7 @@ async fn clean_deletes_nothing_until_init_restores_a_missing_state(server: Serve
     assert_eq!(count_rows(&fixture).await, "2");
 
     fixture.admin_command(&set.settings, "init", &[]).unwrap();
-    let _second = set.start_shard(1);
+    let _shard_1 = set.start_shard(1);
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("the row of the restored shard", |records| {
         records.iter().any(|record| record.text() == "{\"n\": 1}")

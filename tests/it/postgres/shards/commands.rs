@@ -1,8 +1,11 @@
 //! Tests that commands cover every shard of a set, unless `--shard` selects one.
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
-//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
+//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2.
 //! `run_command` returns a command's output, as an `Err` if the command has failed.
+//!
+//! An *oversized* event exceeds the size limit of its topic, and is therefore parked. `wait_parked` waits until exactly the events
+//! with the given numbers are parked, and `parked_numbers("skipped")` returns the numbers of the skipped events.
 
 use serde_json::Value;
 
@@ -40,8 +43,7 @@ async fn status_succeeds_only_if_every_shard_runs(server: Server) {
 
 async fn check_finds_a_fault_in_any_shard(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
-    // The topic has one partition and one replica.
-    fixture.topics.create("order", 1, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let set = fixture.init_set(2);
     run_command(&set.settings, "check", &[]).unwrap();
 
@@ -56,8 +58,8 @@ async fn check_finds_a_fault_in_any_shard(server: Server) {
 async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let set = fixture.init_set(2);
-    fixture.insert_oversized_in_shard(0, 2, 1).await;
-    fixture.insert_oversized_in_shard(1, 2, 2).await;
+    fixture.insert_oversized_in_shard(0, 2, /* event number */ 1).await;
+    fixture.insert_oversized_in_shard(1, 2, /* event number */ 2).await;
     let _relays = set.start_all_and_wait().await;
     fixture.database.wait_parked([1, 2]).await;
     assert_eq!(list_parked(&set.settings, &[]).len(), 2);
@@ -77,8 +79,8 @@ async fn parked_lists_and_skips_the_events_of_every_shard(server: Server) {
 async fn resend_reaches_every_shard(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let set = fixture.init_set(2);
-    fixture.insert_in_shard(0, 2, 1).await;
-    fixture.insert_in_shard(1, 2, 2).await;
+    fixture.insert_in_shard(0, 2, /* event number */ 1).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 2).await;
     let _relays = set.start_all_and_wait().await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_count(2);
@@ -97,8 +99,8 @@ async fn resend_reaches_every_shard(server: Server) {
 async fn verify_compares_the_events_of_every_shard(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let set = fixture.init_set(2);
-    fixture.insert_in_shard(0, 2, 1).await;
-    fixture.insert_in_shard(1, 2, 2).await;
+    fixture.insert_in_shard(0, 2, /* event number */ 1).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 2).await;
     let _relays = set.start_all_and_wait().await;
     Reader::new(&fixture.topics).read_count(2);
 
@@ -122,5 +124,5 @@ async fn drop_removes_the_whole_set_and_no_single_member(server: Server) {
         .unwrap_err();
     assert_eq!(fixture.slots_publications_and_states().await, before);
     fixture.admin_command(&set.settings, "drop", &[]).unwrap();
-    assert_eq!(fixture.slots_publications_and_states().await, [""; 0]);
+    assert_eq!(fixture.slots_publications_and_states().await, Vec::<String>::new());
 }

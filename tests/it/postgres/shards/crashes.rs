@@ -25,8 +25,7 @@ async fn killed_resharding_loses_and_reorders_nothing_when_polling(server: Serve
 
 /// Reshards from 1 shard to 4, then to 3, and back to 1. The seed of the workload also selects the kills.
 async fn reshard_with_kills(fixture: Fixture) {
-    // The topic has three partitions and one replica.
-    fixture.topics.create("order", 3, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let workload = order_workload();
     let mut random = StdRng::seed_from_u64(workload.seed);
     let mut old = fixture.init_set(1);
@@ -38,7 +37,8 @@ async fn reshard_with_kills(fixture: Fixture) {
         let new = fixture.configure_set(count);
         let mut new_relays = Vec::new();
 
-        // Interrupt the reshard several times. The new relays start as soon as their stored state exists.
+        // Interrupt the reshard several times. The new relays start as soon as their stored state exists, which
+        // `slots_publications_and_states` lists as `state <slot name>`.
         let new_state = format!("state {}", fixture.slot_name(/* shard index */ 0, count));
         for _ in 0..small_unless_soak(3, 8) {
             kill_reshard(&fixture, &new, &mut random).await;
@@ -56,7 +56,8 @@ async fn reshard_with_kills(fixture: Fixture) {
             new_relays = new.start_all();
         }
 
-        // The old relays still run, and must not deliver.
+        // Kill new shards after random numbers of records. The old relays are deliberately left running, because they must have
+        // stopped delivering by themselves.
         for _ in 0..small_unless_soak(2, 5) {
             let seen = reader.read_to_end().len();
             reader.read_count(seen + random.random_range(1..60));
@@ -67,11 +68,12 @@ async fn reshard_with_kills(fixture: Fixture) {
         old_relays = new_relays;
     }
 
+    // Stopping the workload returns its committed events, which must all be in the topic, in order.
     fixture.assert_delivered(&load.stop().await);
 }
 
-/// Starts `reshard` and kills it at a random moment, unless it finishes first. The kill comes a random number of rounds of
-/// `wait_until` after the command has printed a random number of lines.
+/// Starts `reshard` and kills it at a random moment, unless it finishes first. To reach its different steps, this waits until it has
+/// printed up to 3 lines. It then adds a short delay, by polling the process up to 19 more times.
 async fn kill_reshard(fixture: &Fixture, to: &ShardSet, random: &mut StdRng) {
     let min_lines = random.random_range(0..4);
     let mut polls_left: i32 = random.random_range(0..20);

@@ -2,6 +2,8 @@
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 //! `init_set(2)` initializes a set of two shards, and `start_shard` starts a relay for the shard with the given index.
+//!
+//! The fixture's relay is named `orders`. An `AlertWatcher` observes the Alertmanager to which the relay sends its alerts.
 
 use serde_json::json;
 
@@ -16,13 +18,14 @@ async fn a_shard_without_a_relay_is_counted(server: Server) {
         let mut fixture = Fixture::new(server, mode).await;
         fixture.settings = fixture.settings.with("monitor.interval", "300ms");
         let set = fixture.init_set(2);
-        let second = set.start_shard(1);
-        wait_for_inactive_shards(&second, 1.0).await;
-        let mut first = set.start_shard(0);
-        wait_for_inactive_shards(&second, 0.0).await;
-        first.kill();
-        wait_for_inactive_shards(&second, 1.0).await;
-        assert_eq!(second.status().await.unwrap()["monitor"]["shards"]["inactive"], json!([0]));
+        let shard_1 = set.start_shard(1);
+        wait_for_inactive_shards(&shard_1, 1.0).await;
+        let mut shard_0 = set.start_shard(0);
+        wait_for_inactive_shards(&shard_1, 0.0).await;
+        shard_0.kill();
+        wait_for_inactive_shards(&shard_1, 1.0).await;
+        // The status lists the indexes of the inactive shards.
+        assert_eq!(shard_1.status().await.unwrap()["monitor"]["shards"]["inactive"], json!([0]));
     }
 }
 
@@ -32,10 +35,12 @@ async fn a_shard_without_a_relay_raises_an_alert(server: Server) {
     // Enable the alert rule with its default thresholds.
     fixture.settings = alerts.configure_alerts(fixture.settings, &[("inactive_shards", json!({}))]);
     let set = fixture.init_set(2);
-    let _second = set.start_shard(1);
-    let labels = &alerts.wait_for_alert("PgoutboxShardInactive", &[]).await["labels"];
+    let _shard_1 = set.start_shard(1);
+    let labels =
+        &alerts.wait_for_alert("PgoutboxShardInactive", /* required words */ &[]).await["labels"];
+    // The label `shard` identifies the shard that sends the alert, and not the inactive one.
     assert_eq!([&labels["severity"], &labels["shard"]], ["critical", "1"]);
-    let _first = set.start_shard(0);
+    let _shard_0 = set.start_shard(0);
     alerts.wait_until_resolved("PgoutboxShardInactive").await;
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
 //! `configure_set` only builds a set's settings, and `init_set` also runs `init`. The default shard column is `aggregate_id`.
+//!
+//! The *shard column* is the column whose hash assigns a row to a shard. The outbox also has the identity column `seq`, which is not
+//! part of the ordering key. A set of one shard is an ordinary relay, whose publication is named after the database.
 
 use serde_json::json;
 
@@ -64,6 +67,8 @@ async fn an_unsupported_key_type_is_refused(server: Server) {
     .await;
 }
 
+/// Shards divide events with the row filters of their publications, which do not apply to logical messages. The test replaces the
+/// fixture's route, which reads the table's column `created_at`.
 async fn logical_messages_are_refused(server: Server) {
     let mut fixture = Fixture::new(server, "wal").await;
     fixture.settings = fixture

@@ -4,9 +4,11 @@
 //! The *handover* then removes the old set's state and activates the new set.
 //!
 //! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
-//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2. An event number may follow.
+//! They identify a shard by its index and that number, so `(1, 2)` is shard 1 of 2.
 //! `init_set` creates a set in the database, whereas `configure_set` only builds its configuration. An *oversized* event
 //! exceeds the limit of its topic, `order`, and is therefore parked.
+//!
+//! `wait_parked` waits until exactly the events with the given numbers are parked. Event N has the payload `{"n": N}`.
 
 use super::{Fixture, ShardSet, order_workload, wait_all_in_state, wait_for_success};
 use crate::support::{
@@ -29,6 +31,7 @@ async fn a_dry_run_changes_nothing(server: Server) {
     let before = fixture.slots_publications_and_states().await;
     let plan =
         fixture.admin_command(&set.settings, "reshard", &["--to", "2", "--dry-run"]).unwrap();
+    // The plan mentions the new number of shards.
     assert!(plan.contains('2'), "{plan}");
     assert_eq!(fixture.slots_publications_and_states().await, before);
 }
@@ -37,8 +40,8 @@ async fn reshard_waits_for_a_parked_event(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let old = fixture.init_set(1);
     let new = fixture.configure_set(2);
-    fixture.insert_oversized_in_shard(1, 2, 1).await;
-    fixture.insert_in_shard(1, 2, 2).await;
+    fixture.insert_oversized_in_shard(1, 2, /* event number */ 1).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 2).await;
     let _old_relays = old.start_all_and_wait().await;
     fixture.database.wait_parked([1, 2]).await;
 
@@ -53,18 +56,18 @@ async fn a_skipped_event_stays_skipped_in_its_new_shard(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let old = fixture.init_set(1);
     let new = fixture.configure_set(2);
-    // The event is written after the new slots, so the new set reads it again.
+    // Create the new set's slots before the event is written, so that both the old and the new set read the event.
     leave_reshard_pending(&fixture, &new).await;
-    fixture.insert_oversized_in_shard(1, 2, 1).await;
+    fixture.insert_oversized_in_shard(1, 2, /* event number */ 1).await;
     let _old_relays = old.start_all_and_wait().await;
     fixture.database.wait_parked([1]).await;
     skip_parked(&old.settings, &[&fixture.database.event_id(1).await]);
     // Lift the topic's size limit, so that event 1 would be delivered if the new shard sent it.
-    fixture.topics.configure("order", &[]).await;
+    fixture.topics.configure("order", /* non-default settings */ &[]).await;
     fixture.reshard(&new).await;
 
     let _new_relays = new.start_all_and_wait().await;
-    fixture.insert_in_shard(1, 2, 2).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 2).await;
     assert_eq!(deduplicated_texts(Reader::new(&fixture.topics).read_count(1)), ["{\"n\": 2}"]);
     // The record of the skipped event now belongs to the new shard.
     let slot = "SELECT string_agg(slot, ' ') FROM pgoutbox.parked WHERE fate = 'skipped'";
@@ -75,7 +78,7 @@ async fn a_pending_reshard_can_be_cancelled(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
     let old = fixture.init_set(2);
     let before = fixture.slots_publications_and_states().await;
-    fixture.insert_in_shard(1, 2, 1).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 1).await;
     leave_reshard_pending(&fixture, &fixture.configure_set(3)).await;
     assert_ne!(fixture.slots_publications_and_states().await, before);
 
@@ -89,13 +92,12 @@ async fn a_pending_reshard_can_be_cancelled(server: Server) {
 async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
     let mut fixture = Fixture::new(server, "wal").await;
     fixture.settings = fixture.settings.with("monitor.interval", "300ms");
-    // The topic has one partition and one replica.
-    fixture.topics.create("order", 1, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let old = fixture.init_set(1);
     let new = fixture.configure_set(2);
-    fixture.insert_in_shard(1, 2, 1).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 1).await;
     leave_reshard_pending(&fixture, &new).await;
-    fixture.insert_in_shard(1, 2, 2).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 2).await;
     let mut new_relays = new.start_all();
     wait_all_in_state(&mut new_relays, "standby").await;
     let mut reader = Reader::new(&fixture.topics);
@@ -103,19 +105,21 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
 
     let mut old_relay = old.start_all_and_wait().await.remove(0);
     wait_until("the gauge of a pending reshard", async || {
-        (old_relay.metric("pgoutbox_resharding", &[]).await == Some(1.0)).then_some(())
+        (old_relay.metric("pgoutbox_resharding", /* labels */ &[]).await == Some(1.0)).then_some(())
     })
     .await;
     fixture.reshard(&new).await;
     wait_all_in_state(&mut new_relays, "streaming").await;
     old_relay.wait_state("halted").await;
     old_relay.wait_for_log(&["2 shards"]).await;
-    fixture.insert_in_shard(1, 2, 3).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 3).await;
     let records =
         reader.read_until("three events", |records| deduplicated_texts(records).len() == 3);
     assert_eq!(deduplicated_texts(records), ["{\"n\": 1}", "{\"n\": 2}", "{\"n\": 3}"]);
 }
 
+/// The fixture's outbox is normally polled by its column `xid`. Without that column, the relays use the status column
+/// `processed_at`. The test waits for 30 records from each set, so that both take part in the workload.
 async fn a_table_polled_by_status_column_is_resharded(server: Server) {
     let fixture = Fixture::new(server, "table").await;
     let sql = fixture.database.sql();
@@ -141,12 +145,12 @@ async fn a_table_polled_by_status_column_is_resharded(server: Server) {
 /// that state, adopting the slot would leave two sets delivering the same rows.
 async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(server: Server) {
     // On the shared server, the open transaction would delay the slots of other tests.
-    let postgres = PrivatePostgres::start(server, &[]).await;
+    let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "shards").await;
     let fixture = Fixture::in_database(database, "wal").await;
     let old = fixture.init_set(1);
     let name = fixture.slot_name(0, 1);
-    fixture.insert_in_shard(1, 2, 1).await;
+    fixture.insert_in_shard(1, 2, /* event number */ 1).await;
     leave_reshard_pending(&fixture, &fixture.configure_set(2)).await;
     let mut relay = old.start_all_and_wait().await.remove(0);
 
@@ -159,8 +163,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     let is_blocked_in_preflight =
         "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
-    // The lock can instead block an earlier query, or a login that rebuilds the catalog cache, which `pg_stat_activity`
-    // does not show yet. This query detects both cases, and the test then tries again.
+    // The lock may block the relay too early: in a query before the preflight, or during a login, which `pg_stat_activity` does not
+    // show. This query finds any lock wait of over 5 s, after which the test releases the lock and tries again.
     let is_blocked_elsewhere =
         "SELECT 1 FROM pg_locks JOIN pg_database ON pg_database.oid = database
                         WHERE datname = current_database() AND waitstart < now() - interval '5 s'";
@@ -182,7 +186,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
         relay.wait_state("streaming").await;
     }
 
-    // Perform the handover by hand, which also releases the lock. A state row keeps its shard in the column `resend`.
+    // Perform the handover by hand: delete the old relay's two state rows, and clear the new shards' flag `is_pending`. That flag is
+    // in the JSON column `resend` of the `/state` rows, despite the column's name. The commit also releases the lock.
     let handover_sql = format!(
         "DELETE FROM pgoutbox.relay WHERE slot IN ('{name}', '{name}/state');
          UPDATE pgoutbox.relay SET resend = jsonb_set(resend, '{{shard,is_pending}}', 'false')
@@ -203,8 +208,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
 /// WAL mode.
 async fn leave_reshard_pending(fixture: &Fixture, to: &ShardSet) {
     let mut reshard = fixture.start_reshard(to);
-    // This is the padded label of the progress line, and the start of a slot's quoted name. The word alone also appears
-    // if a transaction of another test delays the creation of a slot.
+    // While `reshard` waits for the old set, it prints "waiting", two spaces and a slot's name in backticks. Matching only the word
+    // could kill it too early, because it also prints that word if another test's transaction delays the creation of a slot.
     reshard.wait_for_log(&["waiting  `"]).await;
     reshard.kill();
 }

@@ -35,17 +35,19 @@ async fn every_row_goes_to_exactly_one_shard(server: Server) {
         );
         sql.run(&insert).await;
         sql.run(&insert).await;
+        let row_count = 2 * 60;
         let ids_by_shard = wait_while_progressing("every row", async || {
             let ids_by_shard: Vec<_> = relays.iter().map(printed_ids).collect();
             let distinct = ids_by_shard.iter().flatten().collect::<HashSet<_>>().len();
-            if distinct == 120 { Ok(ids_by_shard) } else { Err(distinct) }
+            if distinct == row_count { Ok(ids_by_shard) } else { Err(distinct) }
         })
         .await;
 
-        assert_eq!(ids_by_shard.concat().len(), 120, "a row was relayed twice");
+        assert_eq!(ids_by_shard.concat().len(), row_count, "a row was relayed twice");
         assert!(ids_by_shard.iter().all(|ids| !ids.is_empty()), "a shard has no rows");
 
-        // Both rows of a key must have gone to the same shard, and those of the NULL key to shard 0.
+        // Both rows of a key must have gone to the same shard, and those of the NULL key to shard 0. The query returns each key with
+        // the IDs of its two rows.
         let pairs = "SELECT aggregate_id, min(id::text), max(id::text) FROM outbox GROUP BY 1";
         for row in sql.rows(pairs).await {
             let shard_of = |id| ids_by_shard.iter().position(|ids| ids.contains(id));
@@ -58,21 +60,22 @@ async fn every_row_goes_to_exactly_one_shard(server: Server) {
 
 async fn init_repairs_a_wrong_row_filter_without_loss(server: Server) {
     let fixture = Fixture::new(server, "wal").await;
-    // The topic has three partitions and one replica.
-    fixture.topics.create("order", 3, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let set = fixture.init_set(2);
     let relays = set.start_all_and_wait().await;
-    // Each writer runs five transactions without pauses. Running them returns the history of the written events.
+    // In one batch, each of several concurrent writers runs five transactions without pauses. `run` returns the batch's history,
+    // which lists its events. `assert_delivered` finally compares the combined history with the topic.
     let batch = || Workload { transactions: 5, pace: None, ..order_workload() };
     let mut history = batch().run(&fixture.database).await;
 
-    // Break the row filter of shard 1 of 2, so that its slot misses the next batch.
+    // Break the row filter of shard 1 of 2, so that its slot misses the next batch. Its publication has the same name as its slot.
     let publication = fixture.slot_name(1, 2);
     let alter = format!("ALTER PUBLICATION {publication} SET TABLE outbox WHERE (type = 'none')");
     fixture.database.sql().run(&alter).await;
     history.merge(batch().run(&fixture.database).await);
     wait_until("a publication gap", async || {
-        (relays[1].metric("pgoutbox_publication_gap", &[]).await == Some(1.0)).then_some(())
+        (relays[1].metric("pgoutbox_publication_gap", /* labels */ &[]).await == Some(1.0))
+            .then_some(())
     })
     .await;
 

@@ -29,7 +29,7 @@ async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     let debezium_style_event = r#"{"id": "m-1", "aggregatetype": "order", "aggregateid": "a", "type": "happened",
                        "payload": {"n" : 1.0}}"#;
     emit(&database, TRANSACTIONAL, "outbox", debezium_style_event).await;
-    database.insert("order", "a", 2).await;
+    database.insert("order", "a", /* event number */ 2).await;
     emit(&database, TRANSACTIONAL, "raw", "n 3").await;
     sql.run("COMMIT; BEGIN").await;
 
@@ -46,6 +46,7 @@ async fn logical_messages_and_rows_come_in_commit_order(server: Server) {
     assert_eq!(field_values("payload"), ["{\"n\" : 1.0}", "{\"n\": 2}", "n 3", "{\"n\": 4}"]);
     assert_eq!(field_values("key"), ["a"; 4]);
     assert_eq!(field_values("id")[0], "m-1");
+    // The `raw` message has no ID, so the relay generates a version 7 UUID.
     let generated_id: uuid::Uuid = field_values("id")[2].as_str().unwrap().parse().unwrap();
     assert_eq!(generated_id.get_version_num(), 7);
     relay.wait_for_log(&["WARN", "non-transactional"]).await;
@@ -62,6 +63,7 @@ async fn logical_messages_need_no_table(server: Server) {
         // The relay halts on an event that it cannot deliver, instead of parking it.
         .halting();
     Relay::init(&settings, &database.admin_url());
+    // `pgoutbox check` reports no errors.
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
     let mut relay = Relay::streaming(&settings).await;
 
@@ -89,15 +91,17 @@ async fn logical_messages_need_no_table(server: Server) {
     assert!(status.contains("not a JSON object with a payload"), "{status}");
     relay.wait_for_log(&["(content)", "puts the event over `max_event_size`"]).await;
 
-    // Their keys are unknown, so this fourth message must wait until both are skipped.
+    // The relay cannot read the keys of the poison messages, so any later event might share a key with them. Event 2, which is the
+    // fourth message overall, must therefore wait until both are skipped.
     emit(&database, TRANSACTIONAL, "outbox", &event(2)).await;
     wait_until("the next to be read", async || {
-        let received = relay.metric("pgoutbox_events_received_total", &[]).await?;
+        let received = relay.metric("pgoutbox_events_received_total", /* labels */ &[]).await?;
         (received >= 4.0).then_some(())
     })
     .await;
     assert_eq!(relay.printed().len(), 1, "it may be of the same aggregate as one that waits");
 
+    // `parked list` also shows halted events. Only the poison events have a `reason`, unlike an event that waits behind them.
     let waiting = list_parked(&settings, &[]);
     let poison = waiting.iter().filter(|event| event["reason"].is_string());
     let ids: Vec<&str> = poison.map(|event| event["id"].as_str().unwrap()).collect();

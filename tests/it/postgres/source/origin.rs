@@ -15,7 +15,7 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     let settings = Settings::stdout(&new).with("source.postgres.origin", "none");
     Relay::init(&settings, &new.admin_url());
     if server.major() < 16 {
-        Refusal::from_run(&settings, &[]).await.assert_error(
+        Refusal::from_run(&settings, /* arguments */ &[]).await.assert_error(
             /* exit code */ 1,
             &["`source.postgres.origin: none`", "PostgreSQL 16"],
         );
@@ -32,7 +32,8 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     let slot = format!("SELECT pg_create_logical_replication_slot('{name}_move', 'pgoutput')");
     old.sql().value(&slot).await;
     // The old database's publication has the name of that database.
-    // On one server, CREATE SUBSCRIPTION would wait for itself if it made the slot.
+    // The slot was created in advance because both databases are on one server. If CREATE SUBSCRIPTION created the slot, that step
+    // would wait forever for the command's own transaction.
     sql.run(&format!(
         "CREATE SUBSCRIPTION {name} CONNECTION '{}' PUBLICATION {}
          WITH (create_slot = false, slot_name = {name}_move)",
@@ -55,7 +56,7 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     ))
     .await;
 
-    // Insert a row under a replication origin, which is how docs/moving.md restores a dump.
+    // Simulate the restore of a dump. The manual tells operators to restore under a replication origin, so that the rows are omitted.
     let restoring = new.connect().await;
     let origin = format!("{name}_restore");
     restoring.value(&format!("SELECT pg_replication_origin_create('{origin}')")).await;

@@ -1,4 +1,6 @@
 //! Tests the `mark` setting in WAL mode. The relay sets the status column of processed rows, for applications that read it.
+//!
+//! The relay's role is named after the database. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
 
 use serde_json::json;
 
@@ -10,7 +12,8 @@ use crate::support::{
 on_each_postgres!(rows_of_quoted_partitions_are_marked_despite_kills);
 on_postgres!(a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event);
 
-/// Uses two tables: `public.outbox` has the writer's transaction ID in a column, and the partitioned one has only `xmin`.
+/// The relay recognizes a processed row by the ID of the transaction that wrote it. The two tables cover both sources of that ID:
+/// `public.outbox` has the column `xid`, and the partitioned table has only the system column `xmin`.
 async fn rows_of_quoted_partitions_are_marked_despite_kills(server: Server) {
     let database = Database::create(server, "walmarks").await;
     let sql = database.sql();
@@ -57,7 +60,7 @@ async fn rows_of_quoted_partitions_are_marked_despite_kills(server: Server) {
     }
 
     let mut relay = Relay::streaming(&settings).await;
-    // The rows that the killed relays have delivered are marked without a further insert.
+    // The new relay must also mark the rows that the killed relays have delivered, even though no new event arrives.
     wait_for_unmarked_rows(&database, 0).await;
     let ids = reader.read_to_end().iter().map(|it| it.header("id").unwrap().to_owned());
     assert_eq!(ids.collect::<std::collections::HashSet<_>>().len(), turns * 1400);
@@ -88,7 +91,7 @@ async fn a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event(serv
     let checked = Relay::command(&settings, "check", &[]);
     assert!(checked.status.success(), "a warning, no error: {checked:?}");
     let mut relay = Relay::streaming(&settings).await;
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     let line = relay.wait_for_log(&["WARN", "public.outbox", "GRANT UPDATE"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     // The fix's first text between backticks is the `GRANT` statement.
@@ -99,6 +102,7 @@ async fn a_missing_update_privilege_is_logged_with_a_fix_and_stops_no_event(serv
     database.insert("order", "a", 2).await;
     wait_for_unmarked_rows(&database, 0).await;
     assert_eq!(Reader::new(&topics).read_count(2).len(), 2);
+    // The warning was logged only once.
     assert_eq!(relay.log().lines().filter(|line| line.contains("GRANT UPDATE")).count(), 1);
 }
 

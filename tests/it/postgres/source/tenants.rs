@@ -1,4 +1,7 @@
 //! Tests streaming from one outbox per tenant schema, selected by a pattern, while tenants are added and dropped.
+//!
+//! The relay's role and its publication are named after the database. The relay prints its events, each with its table's name
+//! (`${@table}`) as the topic. `check` runs `pgoutbox check`, and `findings` returns its results of one severity.
 
 use serde_json::{Value, json};
 
@@ -33,7 +36,8 @@ async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
         .with("monitor.interval", "100ms");
     Relay::init(&settings, &database.admin_url());
     let checked = check(&settings).await;
-    assert_eq!(checked.findings("error"), [""; 0]);
+    let no_findings: [&str; 0] = [];
+    assert_eq!(checked.findings("error"), no_findings);
     assert!(
         checked.findings("ok").iter().any(|line| line.contains("`tenant_*.outbox` (currently 1)"))
     );
@@ -64,6 +68,7 @@ async fn a_new_tenant_is_discovered_while_the_relay_runs(server: Server) {
     let line = relay.wait_for_log(&["WARN", "cannot be backfilled automatically"]).await;
     let line: Value = serde_json::from_str(&line).unwrap();
     Relay::run_command_line(&settings, &code_spans(line["fix"].as_str().unwrap())[0]);
+    // The log includes the printed events, which are JSON objects that start with their ID.
     relay.wait_for_log(&["{\"id\":", "tenant_3.outbox"]).await;
     relay.wait_state("streaming").await;
 }

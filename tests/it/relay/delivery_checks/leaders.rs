@@ -7,8 +7,8 @@ use crate::support::{
 
 on_postgres!(leaders_that_change_lose_and_reorder_nothing);
 
-/// Brokers 0 and 1 replicate every partition. Broker 1 is alternately killed and stopped gracefully, and regains its
-/// partitions after each restart. Events that only broker 0 has acknowledged are safe, because it stays their leader.
+/// Brokers 0 and 1 replicate every partition. Broker 1 is alternately killed and stopped gracefully, and leads partitions again
+/// after each restart. Broker 0 never stops, so Kafka itself loses none of the events that it accepts while broker 1 is down.
 async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let mut kafka = PrivateKafka::two_brokers_from_pool().await;
     let database = Database::create(server, "leaders").await;
@@ -16,8 +16,7 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let topics = Topics::new(&kafka.brokers(), "leaders");
     let workload = Workload::endless();
     for aggregate_type in workload.types {
-        // The topic has 4 partitions and a replication factor of 2.
-        topics.create(aggregate_type, 4, 2, &[]).await;
+        topics.create(aggregate_type, /* partitions */ 4, /* replicas */ 2, &[]).await;
     }
     // The relay also resizes its producer pool every second.
     let settings = Settings::new(&database, &topics).with_forced_resizes();
@@ -26,19 +25,19 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
 
     let load = workload.start(&database).await;
     relay.wait_for_log(&["resized the producer pool"]).await;
-    let mut seen = 0;
+    let mut records_seen = 0;
     // There are 2 rounds, or 8 in the long soak run.
     for round in 0..small_unless_soak(2, 8) {
-        wait_for_more_records(&topics, &mut seen);
+        wait_for_more_records(&topics, &mut records_seen);
         match round % 2 {
-            0 => kafka.kill(1),
-            _ => kafka.stop(1).await,
+            0 => kafka.kill(/* broker */ 1),
+            _ => kafka.stop(/* broker */ 1).await,
         }
         // Wait until the cluster has only one broker, which then leads all partitions.
-        kafka.wait_ready(1).await;
-        wait_for_more_records(&topics, &mut seen);
-        kafka.start_again(1).await;
-        kafka.wait_leads(1, &topics).await;
+        kafka.wait_ready(/* broker count */ 1).await;
+        wait_for_more_records(&topics, &mut records_seen);
+        kafka.start_again(/* broker */ 1).await;
+        kafka.wait_leads(/* broker */ 1, &topics).await;
     }
 
     // Compare the records with the events that the writers have committed.
@@ -46,11 +45,12 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
     let mut reader = Reader::new(&topics);
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &topics).assert_clean();
+    // A broker failure must never make the relay reconnect to PostgreSQL.
     assert_eq!(relay.counter("pgoutbox_reconnects_total", &["peer=\"source\""]).await, 0.0);
 }
 
-/// Waits until the topics have 200 more records than `seen`, and updates `seen`. Each call uses a new reader, because
+/// Waits until the topics have 200 more records than `records_seen`, and updates `records_seen`. Each call uses a new reader, because
 /// librdkafka's consumer can deadlock when a broker that it reads from stops.
-pub(super) fn wait_for_more_records(topics: &Topics, seen: &mut usize) {
-    *seen = Reader::new(topics).read_count(*seen + 200).len();
+pub(super) fn wait_for_more_records(topics: &Topics, records_seen: &mut usize) {
+    *records_seen = Reader::new(topics).read_count(*records_seen + 200).len();
 }

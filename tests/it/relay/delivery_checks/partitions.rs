@@ -1,4 +1,7 @@
 //! Tests that each aggregate's events stay in order within each partition when a topic gains a partition under load.
+//!
+//! A `Workload` writes random events, and returns their *history* when it is stopped. An event's `n` increases within its aggregate.
+//! `judge_topics` runs the *checker*, which compares that history with the records, and reports lost, altered and reordered events.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,15 +12,15 @@ use crate::support::{Database, PrivateKafka, Reader, Record, Relay, Server, Sett
 
 on_postgres!(adding_a_partition_keeps_the_order_within_each_partition);
 
-/// The topic `payment` is created only at the end, so the relay can confirm nothing after the first payment. Orders that
-/// were acknowledged before the partition was added are therefore redelivered afterwards, also by the restarted relay.
+/// The topic `payment` is created only at the end, so the relay can confirm nothing after the first payment. After a restart, it
+/// therefore redelivers orders that it first sent while their topic had three partitions. Those duplicates may go to another
+/// partition than their originals, and must be in order there too.
 async fn adding_a_partition_keeps_the_order_within_each_partition(server: Server) {
     let kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "partitions").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "partitions");
-    // The topic has 3 partitions and a replication factor of 1.
-    topics.create("order", 3, 1, &[]).await;
+    topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     // The short refresh interval makes the relay notice the new partition quickly.
     // `halting` disables parking, and `with_forced_resizes` resizes the producer pool every second.
     let settings = Settings::new(&database, &topics)
@@ -42,7 +45,7 @@ async fn adding_a_partition_keeps_the_order_within_each_partition(server: Server
     let _relay = Relay::start(&settings);
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 200);
-    topics.create("payment", 3, 1, &[]).await;
+    topics.create("payment", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let history = load.stop().await;
 
     let records = read_all_committed(&history, &mut reader);

@@ -5,6 +5,10 @@
 //! name and routing key. In the *mixed* layout, they are a classic queue, a quorum queue and a stream.
 //!
 //! The checker's `judge` functions make the comparison. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
+//!
+//! `EXCHANGE` is the exchange to which the layout's queues are bound, and the relay's RabbitMQ sink is named `tasks`. The
+//! `expected_*` functions tell the checker where an event must arrive. `version.postgres()` is the PostgreSQL server that is tested
+//! together with a RabbitMQ version.
 
 #[cfg(feature = "sabotage")]
 mod sabotaged;
@@ -98,13 +102,13 @@ async fn queues_that_reject_at_random_lose_and_reorder_nothing(version: RabbitVe
             wait_for_more_messages(reader, 1..100).await;
             let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
             let queue_pattern = "order|payment";
-            fixture.rabbit.set_policy("refuse", queue_pattern, reject_all);
+            fixture.rabbit.set_policy(/* name */ "refuse", queue_pattern, reject_all);
             fixture.wait_for_more_rows(rand::rng().random_range(1..100)).await;
             fixture.rabbit.delete_policy("refuse");
         })
         .await;
     report.assert_clean();
-    let failed = relay.metric("pgoutbox_events_failed_total", &[]).await;
+    let failed = relay.metric("pgoutbox_events_failed_total", /* labels */ &[]).await;
     assert!(failed.is_some_and(|count| count > 0.0), "no nack came");
 }
 
@@ -117,7 +121,7 @@ async fn closed_connections_lose_and_reorder_nothing(version: RabbitVersion) {
     ];
     let fixture = Fixture::new(version, "fanout").await;
     for (queue, kind) in KINDS {
-        fixture.rabbit.create_queue(queue, kind, json!({}));
+        fixture.rabbit.create_queue(queue, kind, /* arguments */ json!({}));
         for routing_key in Rabbit::layout_queues() {
             fixture.rabbit.bind(EXCHANGE, queue, routing_key);
         }
@@ -209,6 +213,7 @@ impl Fixture {
     /// Creates a fixture for a test that restarts the broker. On RabbitMQ 3, a quorum queue replaces the stream, because a
     /// stream there drops confirmed messages when its leader restarts (docs/sink-reference.md).
     async fn for_restarts(version: RabbitVersion, rabbit: Rabbit) -> Self {
+        // Even the newest test broker can be RabbitMQ 3, if the environment variable `AMQP_VERSION` says so.
         let streams_survive_restarts = matches!(version, RabbitVersion::Newest)
             && std::env::var("AMQP_VERSION").unwrap() != "3";
         rabbit.create_layout_of([

@@ -13,8 +13,7 @@ use crate::support::{
 async fn a_relay_that_confirms_early_loses_events() {
     let kafka = PrivateKafka::from_pool().await;
     let fixture = Fixture::new(&kafka.brokers(), "early").await;
-    // The topic has 3 partitions and a replication factor of 1.
-    fixture.topics.create("order", 3, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let mut relay = fixture.start_sabotaged_relay("confirm_early").await;
     let broker_index = 0;
     kafka.signal(broker_index, "STOP");
@@ -24,9 +23,10 @@ async fn a_relay_that_confirms_early_loses_events() {
     relay.kill();
     kafka.signal(broker_index, "CONT");
 
-    // Once a correct relay has delivered a later event, it has had its chance to redeliver the earlier ones.
+    // Start a correct relay, and write one more event. By the time that event arrives, the relay has read everything that the slot
+    // still had, so the events that are missing then count as lost.
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.database.insert("order", "last", 1).await;
+    fixture.database.insert("order", "last", /* event number */ 1).await;
     let mut reader = Reader::new(&fixture.topics);
     reader.read_until("the last event", |records| {
         records.iter().any(|record| record.key.as_deref() == Some(b"last"))
@@ -39,11 +39,13 @@ async fn a_relay_that_confirms_early_loses_events() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_skips_a_retry_loses_events() {
     let fixture = Fixture::new(&kafka_brokers(), "skip").await;
-    fixture.topics.create("order", 3, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let _relay = fixture.start_sabotaged_relay("skip_resend").await;
+    // Deliver one event first, so that the relay is already using the topic when its size limit is lowered.
     fixture.database.insert("order", "first", 1).await;
     Reader::new(&fixture.topics).read_count(1);
-    // Each event fits the new limit, but a batch from a transaction of 500 rows does not, so it needs a retry.
+    // `big: 500` adds a transaction with 500 rows per aggregate. Each event fits the new limit, but the broker rejects a batch of
+    // that many, which a correct relay would retry.
     fixture.topics.configure("order", &[("max.message.bytes", "2000")]).await;
     let workload = Workload { types: &["order"], big: 500, ..small_workload() };
     let history = workload.run(&fixture.database).await;

@@ -16,13 +16,14 @@ async fn a_silently_dropped_connection_is_replaced(server: Server) {
     let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
     // This listener advertises a port other than its own. The proxy listens there, so all of the relay's traffic crosses it.
     let listener = kafka.brokers_of(KafkaListener::Misadvertised);
-    let proxy = Proxy::start_at(port(kafka.misadvertised_address()), port(listener)).await;
+    let advertised_port = port(kafka.misadvertised_address());
+    let broker_port = port(listener);
+    let proxy = Proxy::start_at(advertised_port, broker_port).await;
 
     let database = Database::create(server, "silence").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "silence");
-    // The topic has 1 partition and a replication factor of 1.
-    topics.create("order", 1, 1, &[]).await;
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.brokers", vec![kafka.misadvertised_address()])
         .with_kafka_property("socket.timeout.ms", "4000");
@@ -30,8 +31,7 @@ async fn a_silently_dropped_connection_is_replaced(server: Server) {
     let relay = Relay::streaming(&settings).await;
 
     let mut reader = Reader::new(&topics);
-    // The arguments are the aggregate's type and ID, and the event's number.
-    database.insert("order", "1", 1).await;
+    database.insert("order", "1", /* event number */ 1).await;
     reader.read_count(1);
     // The existing connections stay open but carry no more data. New connections work.
     proxy.freeze_existing();
@@ -49,7 +49,8 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     let workload = Workload { types: &["order"], ..Workload::endless() };
     // The topic has one partition, which broker 0 leads.
     topics.create_led_by_first("order").await;
-    // With this timeout, the producer retries twice a second. The leader takes longer than that to drop the replica.
+    // The relay sets `request.timeout.ms` to a seventh of the socket timeout, here 500 ms. The leader needs longer than that to remove
+    // the hanging replica from the in-sync replicas, so librdkafka must retry its requests.
     let settings =
         Settings::new(&database, &topics).with_kafka_property("socket.timeout.ms", "3500");
     Relay::init(&settings, &database.admin_url());
@@ -60,10 +61,10 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     wait_for_more_records(&topics, &mut records_seen);
 
     // Suspend broker 1, the follower, and wait until the cluster has only one broker.
-    kafka.signal(1, "STOP");
-    kafka.wait_ready(1).await;
+    kafka.signal(/* broker */ 1, "STOP");
+    kafka.wait_ready(/* broker count */ 1).await;
     wait_for_more_records(&topics, &mut records_seen);
-    kafka.signal(1, "CONT");
+    kafka.signal(/* broker */ 1, "CONT");
 
     // The topic must have every event that the workload has committed, in order.
     let history = load.stop().await;
@@ -72,11 +73,11 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     assert_no_redeliveries(&relay).await;
 }
 
-/// Asserts that the relay itself has redelivered nothing, as it would after replacing a producer. Only that causes
-/// duplicates, because Kafka deduplicates the retries of librdkafka.
+/// Asserts that the relay has passed no event to librdkafka twice, as it would after replacing a producer. Such a redelivery can
+/// cause a duplicate, whereas Kafka deduplicates librdkafka's own retries. The metric calls redelivered events "resent".
 async fn assert_no_redeliveries(relay: &Relay) {
     let resent = wait_until("the relay's figures", async || {
-        relay.metric("pgoutbox_events_resent_total", &[]).await
+        relay.metric("pgoutbox_events_resent_total", /* labels */ &[]).await
     });
     assert_eq!(resent.await, 0.0);
 }

@@ -1,5 +1,8 @@
 //! Tests that `pgoutbox run` logs which open transactions delay the creation of its slot.
 //! `admin::setup::init` tests the same behavior of `pgoutbox init`.
+//!
+//! The relay's role and the outbox's publication are named after the database. `Settings::bare` configures neither a slot nor a
+//! sink, so the relay prints its events.
 
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
@@ -9,7 +12,7 @@ on_each_postgres!(run_names_the_transactions_that_its_slot_waits_for);
 async fn run_names_the_transactions_that_its_slot_waits_for(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_prepared_transactions", "2")]).await;
     let cluster = postgres.cluster();
-    let database = Database::create_on(&cluster, "a28").await;
+    let database = Database::create_on(&cluster, /* name hint */ "a28").await;
     database.create_outbox().await;
     let grant = format!("GRANT SELECT ON outbox TO {}", database.name());
     database.sql().run(&grant).await;
@@ -34,7 +37,7 @@ async fn run_names_the_transactions_that_its_slot_waits_for(server: Server) {
 
     writer.run("COMMIT").await;
     relay.wait_state("streaming").await;
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     relay.wait_printed(1).await;
 
     assert!(relay.terminate().await.success());

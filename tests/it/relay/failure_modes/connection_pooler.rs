@@ -2,6 +2,9 @@
 //!
 //! A `Workload` writes events, and returns their *history* when it is stopped. `judge_topics` compares that with the
 //! records in Kafka. The argument `"a27"` is only a label in the names of the test's database and topics.
+//!
+//! A `PolledOutbox` is an outbox that is initialized for polling, with its topics and the relay's settings. `init` and `check` run
+//! the commands of those names. A `Cluster` opens connections to an address, which here is the pooler's.
 
 use std::time::Duration;
 

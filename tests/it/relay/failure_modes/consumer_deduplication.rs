@@ -23,14 +23,15 @@ const CLAIM_SQL: &str = "SELECT pgoutbox.claim('billing', 'm')";
 
 /// All handlers claim the ID of one event that the relay has delivered, and the relay reports the duplicates.
 async fn concurrent_duplicates_take_effect_once(server: Server) {
-    let database = Arc::new(Database::create(server, "a32").await);
+    let database = Arc::new(Database::create(server, /* name hint */ "a32").await);
     database.create_outbox().await;
-    let topics = Topics::new(&kafka_brokers(), "a32");
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a32");
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
+    // This runs `pgoutbox init --inbox`, which creates the inbox table and its functions.
     create_inbox(&["--url", &database.admin_url()]);
     let mut relay = Relay::streaming(&settings).await;
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     let id = Reader::new(&topics).read_count(1)[0].header("id").unwrap().to_owned();
 
     database.sql().run("CREATE TABLE effect (id text)").await;
@@ -61,7 +62,10 @@ async fn concurrent_duplicates_take_effect_once(server: Server) {
     let is_counted =
         |status: &serde_json::Value| status["monitor"]["inbox_duplicates"] == duplicates;
     relay.wait_status("the duplicates", is_counted).await;
-    assert_eq!(relay.metric("pgoutbox_inbox_duplicates", &[]).await, Some(duplicates as f64));
+    assert_eq!(
+        relay.metric("pgoutbox_inbox_duplicates", /* labels */ &[]).await,
+        Some(duplicates as f64)
+    );
 }
 
 /// A second handler waits for the first one's transaction, and gets the message when that rolls back.
@@ -112,6 +116,7 @@ async fn a_duplicate_is_handled_again_after_its_claim_is_cleaned(server: Server)
         sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
     sql.run("CALL pgoutbox.clean_inbox('14 days 1 hour')").await;
     let xid_after = sql.value("SELECT pg_current_xact_id()").await.unwrap().parse::<u64>().unwrap();
+    // Reading `xid_after` takes one transaction ID, so a cleanup in a single transaction would give a difference of 2.
     assert!(xid_after - xid_before > 2, "all in one transaction");
     other.run("COMMIT").await;
 
@@ -123,6 +128,7 @@ async fn a_duplicate_is_handled_again_after_its_claim_is_cleaned(server: Server)
         sql.rows(remaining_and_expired).await[0],
         ["15001", "0"].map(|it| Some(it.to_owned()))
     );
+    // The claim of message 29 was 29 days old and is deleted, so that message counts as new. The claim of message 14 remains.
     for (id, is_new) in [("29", "t"), ("14", "f")] {
         let claim = format!("SELECT pgoutbox.claim('billing', '{id}')");
         assert_eq!(sql.value(&claim).await.unwrap(), is_new, "{id}");

@@ -2,6 +2,9 @@
 //! relay's handling of RabbitMQ's returns and nacks.
 //!
 //! A `Fixture` is an initialized outbox, a virtual host with bound queues, and the settings of a relay between them.
+//!
+//! Running a `Workload` writes random events, and returns their *history*. The string passed to `Fixture::new` only becomes part of
+//! the virtual host's name.
 
 use serde_json::json;
 
@@ -14,7 +17,7 @@ use crate::support::{RabbitVersion, Relay, wait_until};
 async fn a_relay_that_ignores_returns_loses_events() {
     let fixture = Fixture::new(RabbitVersion::Newest, "ignore").await;
     // Unbind the queue `order` from the exchange `events`, so that orders are unroutable.
-    fixture.rabbit.unbind("events", "order", "order");
+    fixture.rabbit.unbind("events", "order", /* routing key */ "order");
     let _relay = fixture.start_sabotaged_relay("ignore_return").await;
     let history = small_workload().run(&fixture.database).await;
     fixture.wait_all_confirmed().await;
@@ -27,8 +30,7 @@ async fn a_relay_that_ignores_returns_loses_events() {
 async fn a_relay_that_takes_nacks_for_acks_loses_events() {
     let fixture = Fixture::new(RabbitVersion::Newest, "nack").await;
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
-    // The policy is named `refuse`, and applies to the queue `order`.
-    fixture.rabbit.set_policy("refuse", "order", reject_all);
+    fixture.rabbit.set_policy(/* name */ "refuse", /* queue */ "order", reject_all);
     let _relay = fixture.start_sabotaged_relay("accept_nack").await;
     let history = small_workload().run(&fixture.database).await;
     fixture.wait_all_confirmed().await;
@@ -42,11 +44,11 @@ async fn a_relay_that_takes_nacks_for_acks_loses_events() {
 async fn events_that_overtake_a_retry_are_detected() {
     let fixture = Fixture::new(RabbitVersion::Newest, "late").await;
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
-    fixture.rabbit.set_policy("refuse", "order", reject_all);
+    fixture.rabbit.set_policy(/* name */ "refuse", /* queue */ "order", reject_all);
     let relay = fixture.start_sabotaged_relay("resend_late").await;
     let history = small_workload().run(&fixture.database).await;
     wait_until("a nack", async || {
-        let failed = relay.metric("pgoutbox_events_failed_total", &[]).await?;
+        let failed = relay.metric("pgoutbox_events_failed_total", /* labels */ &[]).await?;
         (failed > 0.0).then_some(())
     })
     .await;
@@ -65,7 +67,7 @@ impl Fixture {
     /// Starts a relay with the sabotage named `fault`, and waits until it streams.
     async fn start_sabotaged_relay(&self, fault: &str) -> Relay {
         let environment = [("PGOUTBOX_SABOTAGE", fault)];
-        let mut relay = Relay::start_with(&self.settings, &[], &environment);
+        let mut relay = Relay::start_with(&self.settings, /* arguments */ &[], &environment);
         relay.wait_state("streaming").await;
         relay
     }
