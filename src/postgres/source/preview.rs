@@ -1,7 +1,7 @@
 //! A read-only source that needs nothing but `SELECT`, for `run --url` and `tail`.
 //!
 //! The preview stores nothing and updates no row, so it is safe beside any other reader of the
-//! outbox, and it also works on a standby. In return it is not a durable relay: it misses the rows
+//! outbox, and it also works on a standby server. In return it is not a durable relay: it misses the rows
 //! that are written while it is stopped, and those that are deleted between two queries.
 //!
 //! | Module | Responsibility |
@@ -75,8 +75,10 @@ impl Preview {
     }
 }
 
-/// Keeps the liveness probe passing, even during a long scan, because every query has its own
-/// deadline. It never returns, and has its return type only to share a `JoinSet` with the reader.
+/// Raises `reader_iterations` on a timer, which keeps the liveness probe passing even during a long scan. That cannot hide a hanging
+/// query, because every query has its own deadline.
+///
+/// The function never returns. It has its return type only to share a `JoinSet` with the reader.
 async fn report_liveness(health: Arc<Mutex<Health>>) -> Failure {
     loop {
         health.lock().reader_iterations += 1;

@@ -56,7 +56,8 @@ use crate::primitives::lsn::Lsn;
 /// A lock or a shortage of connections is reported as a problem only after this time.
 const TRANSIENT_FAILURE_GRACE: Duration = Duration::from_secs(60);
 
-/// The steps of a clean stop. Its last write has to be confirmed too: `pg_upgrade` refuses a slot with pending changes.
+/// The steps of a clean stop. The last write of the stored state adds WAL, and `pg_upgrade` refuses a slot with unconfirmed changes. The
+/// relay therefore streams and confirms up to the end of that write before it stops.
 ///
 /// ```text
 /// FinalCheckpoint ──▶ AwaitingStream ──▶ Verifying ──▶ done
@@ -91,11 +92,12 @@ pub struct Tracker {
     catalog_snapshot: PgSnapshot,
     /// `state` does not reflect the catalog yet.
     has_new_catalog: bool,
-    /// The catalog's signature when the publication was last found to cover all tables. While it matches, that test is skipped.
+    /// The catalog's *signature* when the publication was last found to cover all tables. A signature changes whenever the tables or the
+    /// publication do, so the coverage is verified again only if it differs.
     covered_signature: Option<String>,
     /// The end of the WAL after the last write.
     written_to: Lsn,
-    /// The snapshot that waits to become a checkpoint, and the evidence by which the next one is chosen.
+    /// Chooses which snapshots become checkpoints, and keeps the chosen one until the stream is settled past it.
     checkpoints: Checkpoints,
     pinned: PinnedTables,
     /// The periods in which the reader has fallen back from pgoutput protocol 2 to protocol 1.
@@ -113,7 +115,9 @@ pub struct Tracker {
 impl Tracker {
     /// `owned` is `None` for a session that stores nothing. The first check follows [`Input::Connected`].
     pub fn new(config: TrackerConfig, owned: Option<OwnedState>) -> Self {
-        let mut permit = Permit::new(owned.is_some(), config.drain.as_ref().map(|it| it.wal_end));
+        let has_state = owned.is_some();
+        let drain_end = config.drain.as_ref().map(|it| it.wal_end);
+        let mut permit = Permit::new(has_state, drain_end);
         let OwnedState { state, own_transactions, catalog, overlap } =
             owned.unwrap_or_else(OwnedState::empty);
         if permit.has_state {
@@ -150,7 +154,8 @@ impl Tracker {
             !matches!(input, Input::Report(_) | Input::Confirmed(_) | Input::CheckRequested(_));
         match input {
             Input::Report(mut report) => {
-                // These are hashes of the streamed rows of pinned tables, which may show that no backfill is needed.
+                // These are hashes of the streamed rows of pinned tables. If the stream brings all unprocessed rows of such a table, the
+                // table needs no backfill.
                 self.pinned.record_streamed(std::mem::take(&mut report.watched_digests));
                 self.report = report;
             }
@@ -172,7 +177,7 @@ impl Tracker {
         effects.wake_at = self.wake_at(now);
     }
 
-    /// Whether an [`Urgency::Routine`] request could bring the next check forward.
+    /// Whether a non-urgent request for a check ([`Urgency::Routine`]) would have any effect. It has none if one is already pending.
     pub fn accepts_routine_request(&self) -> bool {
         !self.schedule.has_routine_request()
     }
@@ -213,6 +218,7 @@ impl Tracker {
         self.check = None;
         self.schedule = Schedule::default();
         effects.query = None;
+        // Another session has taken over, or the server has restarted. Setting `fenced` ends this session.
         if StateOwner::is_fenced(&failure) {
             self.permit.fenced = Some(failure);
             return;
@@ -222,8 +228,9 @@ impl Tracker {
         self.consecutive_failures += 1;
         let since = *self.failing_since.get_or_insert(now);
         let failure = explain_state_failure(failure, &self.config.role);
-        let is_stopping = failure.error_code() == Some(CANNOT_CONNECT_NOW);
-        let is_recurring = self.consecutive_failures > 1 && self.permit.has_state && !is_stopping;
+        let is_server_stopping = failure.error_code() == Some(CANNOT_CONNECT_NOW);
+        let is_recurring =
+            self.consecutive_failures > 1 && self.permit.has_state && !is_server_stopping;
         // Warn only at the first recurrence.
         if is_recurring && self.consecutive_failures == 2 {
             warn!(%failure, fix = failure.known_fix(), "cannot write `pgoutbox.relay`; rows stay unpublished, and delivery may stop");
@@ -231,6 +238,8 @@ impl Tracker {
 
         let is_lasting =
             failure.class() != FailureClass::Transient || now >= since + TRANSIENT_FAILURE_GRACE;
+        // `state_error` is reported to operators. `is_unwritable` lets the reader confirm positions without waiting for a write of the
+        // state, so that the slot keeps releasing WAL.
         self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
         self.permit.is_unwritable = self.consecutive_failures > 1;
         self.permit.failure = Some(failure);
@@ -245,7 +254,11 @@ mod tests {
     #[test]
     fn a_transient_failure_is_reported_only_once_it_lasts() {
         let text = "source: {postgres: {url: postgres://relay@db/shop, slot: orders}}";
-        let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
+        let source = Config::parse(text, /* file */ None, /* env */ &|_| None)
+            .unwrap()
+            .postgres()
+            .unwrap()
+            .source;
         let config =
             TrackerConfig { source, role: String::new(), interval: Duration::ZERO, drain: None };
         let mut tracker = Tracker::new(config, Some(OwnedState::empty()));

@@ -2,7 +2,11 @@
 //! events are settled. A row that cannot be marked yet, for example because it is locked, is retried, and is not read again
 //! meanwhile.
 //!
-//! The later rows of its ordering key stay unmarked too, so that a restart redelivers them after it, in order.
+//! A restart delivers every unmarked row again. While a row is unmarked, the later rows of its ordering key therefore stay unmarked too,
+//! so that they are delivered again after it.
+//!
+//! The *fencing epoch* is a counter in the stored state that every takeover increments. Each update checks it through an `EpochHolder`,
+//! so that a session which has been replaced marks nothing.
 //!
 //! In a table without identifying columns, a row is identified by its row version. If another client updates the row
 //! before it is marked, it is read again. The later rows of its ordering key must then be *repeated* (left unmarked and
@@ -55,7 +59,8 @@ pub(super) struct SettledRow {
     pub(super) ordering_key: Option<u64>,
     /// A hash of its sink and destination.
     pub(super) destination: u64,
-    /// Whether it may be marked before the earlier rows of its key, because a newer row of the key stays unmarked.
+    /// Whether the row may be marked even though an earlier row of its key is not. That is safe if a newer row of the key stays
+    /// unmarked, because a restart then still ends the key on its newest event.
     pub(super) is_superseded: bool,
 }
 
@@ -156,8 +161,12 @@ impl MarkQueue {
         Ok(())
     }
 
-    /// Lets the waiting rows be marked out of order, except those that a restart must redeliver so that consumers end on the
-    /// newest event: the newest row of each key, and its newest row for each destination that has several of its rows.
+    /// Lets most waiting rows be marked out of order, by setting `is_superseded`.
+    ///
+    /// A restart delivers the locked row again, and consumers must not end on that old event. These rows therefore keep waiting:
+    ///
+    /// - the newest row of each key;
+    /// - the newest row of each key and destination, if an older row of that key waits for the same destination.
     fn supersede_older_rows(&mut self) {
         let mut counts = HashMap::<_, usize>::new();
         let mut seen_keys = HashSet::new();
@@ -184,7 +193,7 @@ impl MarkQueue {
             warn!(table = %batch.page.table.name, %failure, "cannot update the status column of delivered rows; retrying");
         }
 
-        // A temporary failure is not kept. A lock on the table, for example, is reported separately, as a gap.
+        // Only a lasting failure is kept for `recurring_failure` to report. A temporary one, such as a lock timeout, is just retried.
         batch.failure = Some(failure).filter(crate::postgres::client::is_persistent);
         let count = batch.page.rows.len();
         if batch.failure.is_some() && count > 1 && may_split {
@@ -221,6 +230,7 @@ impl MarkBatch {
                 if !keys.is_empty() {
                     return Ok(MarkOutcome::RepeatKeys(keys));
                 }
+                // No key has to be repeated for the missing rows, so they are given up.
                 ready.retain(|row| !missing.contains(&row.identity));
                 vanished_rows.extend(missing);
                 continue;
@@ -259,6 +269,7 @@ impl MarkBatch {
         if let Some(pid) = locker
             && self.back_off()
         {
+            // `back_off` has scheduled the retry, and found that this is the one to log.
             let RowsToMark { table, rows, .. } = &self.page;
             warn!(table = %table.name, rows = rows.len(), pid, "delivered rows are locked; their status column is updated later");
         }
@@ -347,9 +358,16 @@ impl RowsToMark {
         let required =
             if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };
 
-        // `wanted` finds the rows, `missing` lists the required ones that were not found, and `free` locks those that no
-        // other transaction has locked. `marked` updates them only if all are free and none is missing. The result lists
-        // the locked rows with their locker's process ID, and the missing rows. The prefix sets the search path for triggers.
+        // The statement has four steps:
+        // - `wanted` finds the rows that are still unmarked, provided that the table's name still refers to the same table.
+        // - `missing` lists the `required` rows that were not found.
+        // - `free` checks the fencing epoch, and locks the rows that no other transaction has locked.
+        // - `marked` updates the rows, but only if all are free and none is missing.
+        //
+        // The result lists the locked rows with their locker's process ID, and the missing rows.
+        //
+        // `ctid = ANY (…)` fetches rows directly. A `ctid` is unique only within a partition, so `(tableoid, ctid)` is tested too, and
+        // `IS TRUE` keeps the planner from turning that test into a join. `RESTORE_SEARCH_PATH_SQL` is for the application's triggers.
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (

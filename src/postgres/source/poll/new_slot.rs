@@ -24,7 +24,8 @@ use crate::postgres::store::state::Source;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
-/// How long polling pauses after the creation has started. The slot is preferable, because it delivers in commit order.
+/// How long polling pauses once the creation has started. If the slot is ready within this time, it takes over without further polling.
+/// That is preferable, because only the slot delivers events in commit order.
 const POLLING_PAUSE: Duration = Duration::from_secs(5);
 /// How long one attempt waits for open transactions.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,8 +64,8 @@ impl Poller {
             return Ok(true);
         }
 
-        // Wait for the backfills, because a new slot would restart them. The exception is a backfill that fails before it has
-        // read a page.
+        // The slot is created only after the pinned tables are backfilled, because a new slot would make those backfills start over. A
+        // *stuck* backfill is not waited for: it has failed before reading its first page, and so has no progress to lose.
         let has_cursor =
             |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|cursor| cursor.oid == oid);
         let is_stuck =
@@ -93,7 +94,7 @@ impl Poller {
         let slot_name = &self.feed.ledger.owner.holder.slot;
         record_slot(session, slot_name, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
-        // Do not wait before the next step, which reads beside the new slot.
+        // The poller's next step deals with the rows from before the slot's start, and should follow without a pause.
         self.next_pause = Duration::ZERO;
         Ok(false)
     }
@@ -127,7 +128,7 @@ async fn try_create(
     name: &str,
 ) -> Result<Lsn, Failure> {
     let application_name = format!("{application_name} slot");
-    // This second SQL session observes the one that creates the slot.
+    // The creation blocks its own SQL session, so this additional one looks up the transactions that it waits for.
     let watcher = connect(settings, &application_name).await?;
     match slot::describe(&watcher, name).await? {
         None => Ok(slot::create(
@@ -140,7 +141,7 @@ async fn try_create(
         .position),
         Some(found) => {
             let is_in_use = found.holder.is_some();
-            // The relay may have confirmed a position a byte or two below the aligned one, which `untagged` restores.
+            // The slot may be at a tagged position, 1 or 2 bytes short. `untagged` returns the real position.
             let position =
                 if is_in_use { None } else { found.confirmed_flush_lsn.map(slot::untagged) };
             position.ok_or_else(|| {

@@ -13,11 +13,14 @@ impl Poller {
     /// Records which matching partitions are still attached, and so were read with their table. This must run after a
     /// round's last read, and before its progress is recorded.
     pub(super) async fn record_partitions(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        // `matching_partitions` are the partitions whose names match a pattern. `members` lists their OIDs, and `roots` has the OID of
+        // each one's outbox table at the same index.
         let (roots, members): (Vec<u32>, Vec<u32>) = (self.catalog.tables.values())
             .flat_map(|table| table.matching_partitions.iter().map(|&member| (table.oid, member)))
             .unzip();
         let attached = attached_partitions(session, &roots, &members).await?;
-        // The ledger collects changes to the stored state, in which each table's entry lists its partitions.
+        // Each table's entry in the stored state lists its matching partitions. `changed_partitions` returns the new list if it differs.
+        // The poller's ledger stores that change once the events sent so far are settled.
         let ledger = &mut self.feed.ledger;
         for (&oid, table) in &self.catalog.tables {
             if let Some(partitions) = ledger.state.changed_partitions(table, &attached) {

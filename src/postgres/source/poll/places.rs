@@ -43,7 +43,8 @@ pub(super) struct NewRows<'a> {
     /// Disjoint conditions on `xid`: one for the transactions that began after the earlier snapshot, and one for those that
     /// were running in it, if any have ended. They are queried separately, because an `OR` would scan the whole table.
     ranges: Vec<String>,
-    /// Excludes the rows that are processed regardless of their `xid`, and those that this relay should not send.
+    /// Excludes the rows that the table's progress counts as processed whatever their `xid`, such as old rows that were restored from
+    /// another server. It also excludes the rows that a row filter or an operator has left out.
     filter: String,
 }
 
@@ -68,6 +69,7 @@ impl<'a> NewRows<'a> {
             "{xid} >= '{}' AND {xid} < '{}' AND pg_visible_in_snapshot({xid}, '{to}')",
             from.snapshot.xmax, to.xmax
         )];
+        // These transactions were running in the earlier snapshot, and have ended in `to`.
         let ended = from.snapshot.running_ended_by(to);
         if !ended.is_empty() {
             ranges.push(any_of(&xid, ended));
@@ -179,7 +181,8 @@ impl<'a> NewRows<'a> {
             limits,
             key: format!("{}::bigint", self.order),
             condition: format!("({}) AND {}", self.xid_condition(), self.filter),
-            // The rows need no identity, which only serves to mark them, and no extra value is read with a page.
+            // `identity` finds a row again to set its status column, which this kind of polling does not do. `extra` is an additional SQL
+            // expression to read with each page, and none is needed.
             identity: None,
             extra: "NULL".to_owned(),
         }
@@ -187,7 +190,8 @@ impl<'a> NewRows<'a> {
 
     /// Returns the `SELECT … FROM` of a page, whose first column is the place.
     fn select_sql(&self) -> String {
-        // A NULL sorts first. Using an expression also keeps the planner from scanning an index on the order column.
+        // `coalesce` makes a NULL sort first. `+ 0` turns the column into an expression, so that the planner cannot choose an index on
+        // the order column over the one on `xid`.
         let place = format!("coalesce({}::bigint + 0, '{}')", self.order, i64::MIN);
         let identity_for_marking = None;
         select_rows_sql(self.table, &place, identity_for_marking)

@@ -55,7 +55,7 @@ pub(super) enum StoredCopies {
     /// The table was pinned for a backfill during this session, so its copies must be listed again. If there are any, the poller
     /// restarts the session, because the backfill could otherwise queue an older event behind a parked one of its key.
     Outdated,
-    /// The events whose rows the read has not reached yet.
+    /// The copies have been looked up for the current read. The filter holds those whose rows the read has not reached yet.
     Listed(CopyFilter),
 }
 
@@ -133,15 +133,17 @@ impl PolledTable {
     /// Records the cursor after a page. `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;
-        // The poller lists the copies before a page unless it knows that the table has none. Record that as an empty list, so
-        // that it does not look for them before later pages.
+        // If a page was sent without a list of copies, the poller knew that the table has none. An empty list records that, so that
+        // the poller does not look for copies before later pages.
         if !matches!(self.copies, StoredCopies::Listed(_)) {
             self.on_copies_listed(CopyFilter::default());
         }
     }
 
-    /// Records that the table was pinned. With `Repair::Poll`, as after a suspension, the read will continue at its cursor. Every
-    /// other `Repair` compares as greater and is a backfill, which reads the table from its start.
+    /// Records that the table was pinned. `repair` is the kind of read that will remove the pin.
+    ///
+    /// A suspended table gets `Repair::Poll`, and later continues at its cursor. The greater variants of `Repair` are backfills, which
+    /// read the table from its start, so the cursor is dropped.
     pub(super) fn on_pinned(&mut self, repair: Repair) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
             self.expect_backfill();
@@ -154,7 +156,8 @@ impl PolledTable {
         self.copies = StoredCopies::Outdated;
     }
 
-    /// Records that the backfill has read the rows whose identity column is NULL. It starts over with only the other rows.
+    /// Records that the backfill was *narrowed*. A backfill first reads the rows whose identity column is NULL, and then starts over as a
+    /// new read of only the other rows.
     pub(super) fn on_backfill_narrowed(&mut self) {
         self.cursor = None;
         self.copies = StoredCopies::Unlisted;
@@ -200,8 +203,8 @@ impl PolledTable {
             TableHealth::Suspended { retries, .. } => retries,
         };
 
-        // A failure is *unsendable* if the server cannot send one of the table's values, for example because of its encoding or
-        // size.
+        // A table that only matches a pattern is suspended even after a lasting failure, so that the other tables continue. The
+        // exception is an *unsendable* value: one that the server cannot return, for example because of its encoding or size.
         let is_lasting = failure.class() != FailureClass::Transient;
         if is_lasting && (is_named || is_unsendable(failure)) {
             return AfterFailedRead::Halt;
@@ -245,6 +248,7 @@ mod tests {
     fn partly_read() -> PolledTable {
         let mut table = PolledTable::default();
         let mut copies = CopyFilter::default();
+        // A discarded event is a dead or skipped one.
         copies.add_discarded(&[DIGEST]);
         table.on_copies_listed(copies);
         table.on_page_sent(Some(ReadCursor::Round(PgSnapshot::default(), 10)));

@@ -36,7 +36,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 
 /// The pause after a round that found rows. It grows with each round that finds none.
 pub(super) const MIN_POLL_PAUSE: Duration = Duration::from_millis(20);
-/// The longest pause while the poller cannot afford a long `poll_interval`; see [`Poller::wait_for_next_round`].
+/// Caps `poll_interval` while a slot is about to take over, a table is pinned, or the expected notifications cannot arrive.
 const MAX_SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// How often the poller shows the liveness probe that it is running.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,16 +57,18 @@ pub(super) struct Poller {
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh_catalog: bool,
     pub(super) tables: PolledTables,
-    /// Whether a new session is needed. Before a table is read again, its parked copies must be removed, which only a start does.
+    /// Whether the poller must end this session and request a new one. Before a table is read again from an earlier point, its parked
+    /// copies must be removed, and that happens only at the start of a session.
     pub(super) must_reopen: bool,
     pub(super) backfills: Backfills,
     /// The round in progress, if any.
     pub(super) round: Option<Round>,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
-    /// How often the ledger had left rows unmarked to be read again when the last round began. A change forces a read.
+    /// The ledger's `reread_count` when the last round began. That count rises when rows are left unmarked in order to be read again,
+    /// in which case the next round must read the tables even if nothing was committed.
     pub(super) seen_reread_count: u64,
-    /// Schedules the search for rows whose transaction ID polling cannot find, such as NULL.
+    /// Schedules the search for rows that polling misses, for example because their transaction ID column is NULL.
     pub(super) audit_schedule: RowAuditSchedule,
     /// The tables that had copies when the session began. It is `None` until they are looked up.
     tables_with_copies: Option<HashSet<TableName>>,
@@ -83,6 +85,7 @@ pub(super) struct Poller {
 impl Poller {
     pub(super) fn new(mut polling: PollingSetup, feed: Feed, catalog: Catalog) -> Self {
         let wakeup = Wakeup::default();
+        // `server_run` lets a survey detect that the server has restarted or failed over since the session began.
         let server_run = &feed.ledger.owner.holder.server_run;
         let surveys = Surveys::new(
             &polling.settings,
@@ -116,13 +119,15 @@ impl Poller {
         let mut session = Some(session);
         let mut confirmed = self.feed.confirmed.clone();
         let health = Arc::clone(&self.feed.health);
-        // Every statement has its own deadline, so a long read is no reason to fail the liveness probe.
+        // The liveness probe passes as long as `reader_iterations` rises. A timer raises it even during a long read, which cannot hang
+        // because every statement has its own deadline.
         let heartbeat = async {
             loop {
                 health.lock().reader_iterations += 1;
                 sleep(HEARTBEAT_INTERVAL).await;
             }
         };
+        // This detects a smart shutdown by logging in periodically. `renew_after` gives the interval at which other tasks reconnect.
         let shutdown = wait_for_shutdown(
             self.polling.settings.clone(),
             self.polling.application_name.clone(),
@@ -163,7 +168,7 @@ impl Poller {
 
             debug!(%failure, "resuming polling on a new connection");
             consecutive_failures += 1;
-            // A lock timeout is reported immediately, because it has already taken 10 s.
+            // A lock timeout is reported immediately, because the statement has already waited for the default `lock_timeout` of 10 s.
             if consecutive_failures == FAILURES_UNTIL_BLOCKED
                 || failure.error_code() == Some(LOCK_NOT_AVAILABLE)
             {
@@ -192,6 +197,7 @@ impl Poller {
         if may_read {
             is_busy = self.advance_backfill(session).await?;
             let is_round_due = !is_busy || self.backfills.is_time_slice_over();
+            // A relay whose source is its slot runs the poller only for backfills, and has no rounds.
             if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
                 let has_more = self.advance_round(session).await? || self.is_backfilling();
                 is_busy = is_busy || has_more;
@@ -201,7 +207,8 @@ impl Poller {
         if is_busy { Ok(()) } else { self.wait_for_next_round(session).await }
     }
 
-    /// Whether the next step belongs to a new session: streaming, renaming parked events, or rereading a table.
+    /// Whether the relay's next task needs a new session. Those tasks are reading the slot (`Stream`, or `Drain` before a switch to
+    /// polling), reading a table again, and giving parked events the new name of their renamed table.
     fn needs_new_session(&self) -> bool {
         let state = &self.feed.ledger.state;
         matches!(
@@ -255,8 +262,8 @@ impl Poller {
         if self.tables_with_copies.is_none() {
             self.tables_with_copies = Some(holder.tables_with_stored_events(session).await?);
         }
-        // `pin_of` is `Some` for a pinned table.
-        // Such a table may be read again from before the events that this session has parked.
+        // `tables_with_copies` does not know of events that this session has parked since. That matters only for a pinned table, whose
+        // read can go back to the rows of such events.
         let may_have_copies = state.pin_of(table.oid).is_some()
             || self.tables_with_copies.as_ref().is_some_and(|it| it.contains(&table.name));
         if !may_have_copies {
@@ -273,8 +280,8 @@ impl Poller {
                     .await?
             }
         };
-        // The list is `Outdated` if the table was pinned for a backfill during this session. If one of the listed events is
-        // parked, that backfill may repeat an earlier one of its key, which would queue behind it.
+        // The list is `Outdated` if the table was pinned for a backfill during this session. That backfill may read an event that is
+        // older than a parked event of the same key, and would queue it behind the newer one. A new session avoids that.
         if matches!(polled.copies(), StoredCopies::Outdated) && !copies.is_empty() {
             self.must_reopen = true;
         }

@@ -33,8 +33,10 @@ pub(super) struct Prefilter {
 }
 
 impl Prefilter {
-    /// Returns the OIDs of those `tables` that certainly have no row from a transaction after their progress. The result is
-    /// empty behind a pooler, and if one ordinary statement can probe all tables.
+    /// Returns the OIDs of those `tables` that certainly have no new rows: none from a transaction that their stored progress lacks.
+    ///
+    /// The result is empty behind a pooler. It is also empty for so few tables that the caller can test them all with one ordinary
+    /// statement.
     pub(super) async fn idle_tables(
         &mut self,
         session: &SqlSession,
@@ -77,7 +79,7 @@ impl Prefilter {
         Ok(idle)
     }
 
-    /// Whether there is no pooler. The first call tests that with a login that does not allow for one, which a pooler fails.
+    /// Whether there is no pooler. The first call finds out by connecting with `may_be_pooled: false`, which fails behind a pooler.
     async fn is_direct(&mut self, polling: &PollingSetup) -> bool {
         if self.is_direct.is_none() {
             let direct = Settings { may_be_pooled: false, ..polling.settings.clone() };
@@ -123,7 +125,8 @@ async fn find_idle_in_chunk(
         *prepared = Some(query);
     }
 
-    // Start at the snapshots' `xmin`, because the transactions that were running in them may have committed rows since.
+    // Each table's progress is the snapshot up to which it was read. The transactions that were running in that snapshot may have
+    // committed rows since, so the search starts at the oldest `xmin` of those snapshots.
     let oldest =
         tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
     let rows = session

@@ -36,7 +36,7 @@ impl Poller {
     /// Begins a round, reads its next page, or ends it. Returns `false` when the round has ended.
     pub(super) async fn advance_round(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if self.round.as_ref().is_some_and(|round| round.tables.is_empty()) {
-            // All tables are read. Partitions that are still attached were read with their table.
+            // All tables are read. Record which partitions were read with them, so that one which is detached later keeps its progress.
             self.record_partitions(session).await?;
         }
         let Some(mut round) = self.round.take() else { return self.begin_round(session).await };
@@ -51,7 +51,7 @@ impl Poller {
                 let page = self.read_page(session, &mut round, &table).await;
                 read = self.handle_read_result(&table, page);
             }
-            // The table is pinned, so the shared progress may advance without it.
+            // The table is gone, suspended or awaiting a backfill. In the last two cases it is pinned, so skipping it loses no row.
             None => round.next_table(),
         }
         self.round = Some(round);
@@ -94,7 +94,7 @@ impl Poller {
         if may_have_new_rows && self.catalog.is_stale(session, &self.polling.source).await? {
             self.refresh_catalog(session).await?;
         }
-        // If it is due, look for rows that polling cannot find.
+        // From time to time, look for rows that polling misses, for example because their transaction ID column is NULL.
         self.search_unpollable_rows(session, may_have_new_rows).await?;
 
         let tables = self.tables_to_read(session, &to, may_have_new_rows).await?;
@@ -123,7 +123,11 @@ impl Poller {
             let entry = state
                 .entry(table.oid)
                 .filter(|entry| entry.pin.is_none() && entry.unmarked.is_empty())?;
-            match self.polling_status_column(table).ok().filter(|mark| *mark == entry.mark)? {
+            let status_column = self.polling_status_column(table).ok()?;
+            if status_column != entry.mark {
+                return None;
+            }
+            match status_column {
                 Some(_) => Some(state.unprocessed_sql(table).to_string()),
                 None => Some(NewRows::until(to, table, state)?.xid_condition()),
             }
@@ -150,6 +154,7 @@ impl Poller {
         if !has_rows.is_empty() {
             self.feed.ledger.owner.holder.server_run.verify(session).await?;
         }
+        // A table without a result was not probed, or could not be, and must be read.
         Ok(tables.keys().copied().filter(|oid| has_rows.get(oid) != Some(&false)).collect())
     }
 
@@ -202,6 +207,7 @@ impl Poller {
                 }
                 None => {
                     self.pin(oid, Repair::Backfill, "it is no longer polled by its status column");
+                    // The backfill starts in a new session.
                     self.must_reopen = true;
                 }
             }
@@ -260,7 +266,8 @@ impl Poller {
         let next = after.map(|after| ReadCursor::Round(to.clone(), after));
         self.tables.entry(oid).on_page_sent(next);
 
-        // A suspended table finishes its earlier round before it joins this one.
+        // A table that was suspended in the middle of an earlier round has just read a page of that round. After the last such page,
+        // its own progress advances to the earlier snapshot. It remains the current table, and is next read up to this round's snapshot.
         if to != round.to {
             if after.is_none() {
                 round.listed_rows = RowPlaces::default();
@@ -268,6 +275,7 @@ impl Poller {
                 self.feed.ledger.record(move |state| {
                     state.edit_entry(oid, |entry| {
                         entry.progress = entry.progress.max(&read);
+                        // The listed partitions would inherit this progress when detached, but the interrupted read may have missed one.
                         entry.partitions.clear();
                     });
                 });
@@ -330,7 +338,8 @@ impl Poller {
             text_array(ledger.in_flight(table.oid)),
             limits.rows
         );
-        // Only bitmap scans are disabled. A sort can be cheaper than an index scan that also visits the delivered rows.
+        // The planner may not use a bitmap scan. It may still sort, because sorting the unmarked rows can be cheaper than scanning an
+        // ordered index that also has all delivered rows.
         let statement_limits = Limits::PAGE.with(QuerySetting::NoBitmapScan);
         PageQuery { statement_limits, ..PageQuery::new(rows) }
             .read(session, table, Some(&ledger.owner.holder.server_run), limits)

@@ -24,7 +24,7 @@ pub(super) struct Round {
     pub(super) listed_rows: RowPlaces,
     /// Whether the round has sent events, so that its progress should be stored promptly.
     pub(super) has_events: bool,
-    /// This is `None` for a resumed round.
+    /// When the round began. It is `None` for a round that was resumed from an earlier session.
     pub(super) began: Option<Instant>,
 }
 
@@ -45,8 +45,10 @@ impl Round {
     }
 }
 
-/// The point at which the read of a table continues. Starting over would break a key's order: it would redeliver the
-/// key's earlier rows, but omit a later one whose event was parked.
+/// The point at which an interrupted read of a table continues.
+///
+/// Starting over could break a key's order. A read omits the rows whose events are parked, so it would send the key's earlier rows a
+/// second time, and they would queue behind the key's newer, parked event.
 #[derive(Clone, Debug)]
 pub(super) enum ReadCursor {
     /// A round's snapshot, and the identity value of the last row that was read.

@@ -3,9 +3,10 @@
 //! The stored state says which rows are processed, so the task keeps no list of events, and catches up after a crash.
 //! The row of a parked event is marked once that event is delivered. No confirmation waits for any of this.
 //!
-//! *Leftovers* are rows that had a third status, such as `RETRY`, when the relay first saw the column. If one is *reset*
-//! to `unsent`, it looks processed although nothing has sent it, so it must not be marked. A table is therefore marked
-//! only after its leftovers are recorded.
+//! The configuration gives a status column two values, `unsent` and `sent`. *Leftovers* are rows that had some other status, such as
+//! `RETRY`, when the relay first saw the column. The relay does not send them, but its progress counts them as processed. If the
+//! application *resets* such a row to `unsent`, marking it would falsely say that it was sent. The rows of a table are therefore marked
+//! only once the stored state records its leftovers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub struct RowMarker {
     /// The relay's database role.
     user: String,
     source: PostgresConfig,
-    /// The relay's slot name and the session's fencing epoch.
+    /// The relay's slot name and this session's *epoch*, a counter that every takeover increments. Writes check that it is still current.
     holder: EpochHolder,
     /// The quoted names of the tables whose last update failed.
     failing_tables: BTreeSet<String>,
@@ -75,7 +76,7 @@ impl RowMarker {
             }
             // A server in smart shutdown would wait for an idle connection.
             connection.close();
-            // Only tests set a lower `max_wait`.
+            // `sabotage::max_wait` lets tests shorten this wait, and has no effect otherwise.
             drop(
                 timeout(RECHECK_INTERVAL.min(sabotage::max_wait()), rows_processed.notified())
                     .await,
@@ -190,7 +191,8 @@ impl RowMarker {
             return Err(conflict);
         }
 
-        // Select this relay's processed rows, except reset leftovers and the rows of parked events.
+        // Select this relay's processed rows, except reset leftovers and the rows of parked events. `concat` converts the event ID to
+        // text, and a NULL to an empty string.
         let is_due = format!(
             "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
             state.processed_sql(table),

@@ -1,8 +1,10 @@
 //! Notices a smart shutdown, in which the server waits for its clients without telling them, and only refuses new ones.
 //!
 //! Other tasks notice it when they renew their connection. The poller cannot, because one of its steps can last for hours:
-//! it may wait for room in the window, or for a long `poll_interval`. Keeping its connection also lets it store its
-//! progress and release its lease before it disconnects.
+//! it may wait for room in the window, or for a long `poll_interval`. It therefore tests a separate login instead.
+//!
+//! The poller's own connection stays open meanwhile. After a shutdown is noticed, the poller can still use it to store its progress and
+//! to release its *lease*, the time-limited right to poll.
 
 use std::time::Duration;
 

@@ -44,6 +44,7 @@ impl Poller {
             })
         });
 
+        // Apply the new catalog to a copy of the state, to see what it changes. `reconcile` adds, removes and pins tables.
         let mut observed = ledger.state.clone();
         observed.reconcile(&source, &catalog);
         self.tables.forget_removed(&observed, &catalog);
@@ -56,6 +57,7 @@ impl Poller {
             read_settings(&observed) != read_settings(&ledger.state)
         };
         if self.tables.unfinished_reads().any(has_changed) {
+            // Request a new session, which does not continue from the void cursor.
             self.must_reopen = true;
         }
         let new_backfills: Vec<u32> = catalog
@@ -71,6 +73,7 @@ impl Poller {
             ledger.record(move |state| state.reconcile(&source, &catalog));
         }
         for oid in new_backfills {
+            // This makes the backfill look up anew which of the table's events are already parked.
             self.tables.entry(oid).expect_backfill();
         }
         Ok(())
@@ -100,7 +103,8 @@ impl Poller {
                 .check_shape()
                 .map(|()| self.feed.ledger.state.polled_status_column(table).cloned()),
         };
-        // This code makes the failure count as one of the table, rather than of the connection.
+        // The error code `CHANGED` says that the table no longer matches its description. `handle_read_result` then treats the failure
+        // as the table's, rather than the connection's.
         wanted.map_err(|failure| failure.code(CHANGED))
     }
 
@@ -150,6 +154,7 @@ impl Poller {
         }
 
         if self.feed.ledger.state.pin_of(table.oid).is_none() {
+            // With `Repair::Poll`, ordinary polling removes the pin once it has caught up, and no backfill is needed.
             self.pin(table.oid, Repair::Poll, "polling is suspended");
         }
         self.record_pin_error(table.oid, &failure);
@@ -163,6 +168,7 @@ impl Poller {
                 "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
             )
         } else if table.may_select() {
+            // The role may read the table, but a stored row condition may refer to a column that no longer exists.
             self.feed.ledger.state.with_undefined_column_fix(table.oid, failure)
         } else {
             failure.fix(table.select_fix(&self.polling.settings.user))
@@ -188,7 +194,8 @@ impl Poller {
 
     /// Returns a recurring failure that stops all delivery, or the marking of delivered rows.
     pub(super) fn blocking_failure(&self) -> Option<Failure> {
-        // During a backfill beside a slot, one failing table keeps the stream from resuming.
+        // A relay with a slot interrupts its stream for a backfill, so one failing table stops everything. A polling relay is stopped
+        // only if all tables fail.
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot
             || self.tables.recurring_failures().count() == self.catalog.tables.len();
         if stops_all && let Some(failure) = self.tables.recurring_failures().next() {

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 use foldhash::HashSet;
 
-/// How many of the newest rows stay above the floor. A row can commit with a lower rank than rows
-/// that were already shown, for example with a timestamp from the application's clock.
+/// How many of the newest rows stay above the floor. This margin is needed because a new row can have a lower rank than rows that were
+/// already shown, for example if its timestamp comes from the application's clock. Below the floor, that row would be missed.
 pub(super) const ROWS_ABOVE_FLOOR: usize = 50_000;
 
 /// With more ranked rows than this, the floor rises without waiting for open transactions.
@@ -126,7 +126,7 @@ mod tests {
         RowKey { rank: Some(rank), digest: rank }
     }
 
-    /// Enough rows for the floor to rise, all ranked after [`LATE_ROW`].
+    /// Returns over twice [`ROWS_ABOVE_FLOOR`] rows, which is enough for the floor to rise. All rank after [`LATE_ROW`].
     fn many_rows() -> KnownRows {
         let mut known = KnownRows::default();
         for rank in 2..120_000 {
@@ -138,11 +138,13 @@ mod tests {
     #[test]
     fn the_floor_waits_for_a_transaction_that_was_open() {
         let mut known = many_rows();
-        // Transaction 7 stays open. The new floor waits for all transactions before 100.
-        known.raise_floor(7, 100);
-        known.raise_floor(7, 200);
+        // The first call chooses a floor while the next transaction ID is 100, so that floor waits for all transactions before 100.
+        let open_xid = 7;
+        known.raise_floor(open_xid, 100);
+        known.raise_floor(open_xid, 200);
         assert!(!known.contains(LATE_ROW));
 
+        // Now the rows of all transactions before 100 have been shown.
         known.raise_floor(100, 300);
         assert!(known.contains(LATE_ROW));
     }
@@ -153,6 +155,7 @@ mod tests {
         // No transaction is open. The first call chooses the floor, and the second applies it.
         known.raise_floor(100, 100);
         known.raise_floor(100, 100);
+        // The row at the floor itself is remembered too.
         assert_eq!(known.ranked.len(), ROWS_ABOVE_FLOOR + 1);
         assert!((2..120_000).all(|rank| known.contains(row(rank))));
         assert!(!known.contains(row(120_000)));

@@ -38,9 +38,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAGE_ROWS: usize = 1000;
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// Reads the fields of [`Transactions`]. A standby server's snapshot does not list the running
-/// transactions, so there the replay position shows that one has ended. `xmax + age(xmax)` is the
-/// next transaction ID.
+/// Reads the three fields of [`Transactions`], in order.
+///
+/// The signature includes the replay position for the sake of a standby server. Its snapshots do not list the running transactions, and
+/// so need not change when one ends. `age` counts from a transaction ID to the next unassigned one, so `xmax + age(xmax)` is that next ID.
 const TRANSACTIONS_SQL: &str = "\
 SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
        pg_snapshot_xmin(snapshot)::text::bigint,
@@ -109,7 +110,7 @@ impl PreviewReader {
         Ok(Self { session, tables, output })
     }
 
-    /// Reads until a failure needs an operator. A lost connection costs no row.
+    /// Reads until a failure needs an operator. After a lost connection, it continues where it stopped.
     pub(super) async fn run(mut self) -> Failure {
         self.output.report_start();
         loop {
@@ -161,8 +162,8 @@ impl WatchedTables {
         let mut is_caught_up = true;
         for table in self.by_oid.values_mut() {
             let began = Instant::now();
-            // A table remembers the rows that it has shown, so free those that it no longer needs. A round then lists the new rows,
-            // and fetches them in pages.
+            // The preview remembers shown rows, so that an update does not show them again. `forget_old_rows` bounds that memory.
+            // `begin_round` then lists the new rows, and fetches their first page.
             table.forget_old_rows(session, transactions.next_xid).await?;
             let (mut listing, mut page) = table.begin_round(session, limits).await?;
             self.query_time += began.elapsed();
@@ -269,6 +270,7 @@ async fn backlog_conditions(
                 }
             }
         }
+        // Show the rows that the relay `name` has yet to send, according to its stored state.
         PreviewStart::PositionOfRelay(name) => {
             let Some(stored) = StoredState::read(session, name).await? else {
                 return Ok(conditions);
@@ -323,8 +325,8 @@ impl Output {
         self.last_page = self.last_page.plus(1);
         let (mut changes, end) =
             changes_of_page(rows, Place { commit_lsn: self.last_page, ordinal: 0 });
-        // The creation time stands in for the commit time. A `timestamp` column east of UTC lies
-        // in the future, and Kafka rejects such records.
+        // A row's creation time stands in for its commit time. A `timestamp` column without a time zone is read as UTC, so a local time
+        // from east of UTC appears to be in the future. Kafka rejects such records, so the time is capped at the present.
         let now = Timestamp::now().as_micros();
         for change in &mut changes {
             if let Change::Begin(transaction, ..) = change {

@@ -5,8 +5,9 @@
 //! snapshot.
 //!
 //! The scan selects the row versions whose `xmin` is not older than the oldest transaction that
-//! was running before the previous scan. That includes late commits. It also includes savepoints,
-//! whose IDs are higher than their parent's, but which a snapshot does not list as running.
+//! was running before the previous scan. It thus finds the rows of every transaction that has committed since.
+//! Testing `xmin` against the previous snapshot would not: a row written under a savepoint has the ID of a subtransaction, which a
+//! snapshot does not list as running. That ID is always higher than its parent's, so the lower bound does cover it.
 //!
 //! Updated rows have a new `xmin` too, so the preview remembers the *key* of each row that it has
 //! *shown* (sent to the relay) or that existed at the start. A key consists of the row's *rank*,
@@ -130,7 +131,7 @@ impl WatchedTable {
         Ok(())
     }
 
-    /// Lists the new rows, and fetches their first page. After a failure, close the session.
+    /// Lists the new rows, and fetches their first page. A failure leaves a transaction open, so the caller must close the session.
     ///
     /// Both use one snapshot. Otherwise another consumer that deletes rows in order could remove the
     /// first listed row in every round, and the preview would show nothing.
@@ -322,8 +323,9 @@ impl RankColumn {
     }
 }
 
-/// An SQL condition for the row versions of transaction `xid` and all later ones. The lower bound
-/// excludes most frozen rows whose `xmin` has wrapped around.
+/// Returns an SQL condition for the row versions of transaction `xid` and all later ones, whose age is at most that of `xid`.
+///
+/// A frozen row keeps its 32-bit `xmin`, which after a wraparound can appear to be in the future. The minimum age of 1 excludes such rows.
 pub(super) fn written_since_sql(xid: u64) -> String {
     format!("age(xmin) BETWEEN 1 AND (SELECT age('{xid}'::xid8::xid))")
 }
@@ -346,7 +348,8 @@ async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()))
 }
 
-/// The two columns that [`parse_key`] reads. Their aliases keep `ORDER BY` from referring to them.
+/// Returns the rank and the digest as a select list, which [`parse_key`] reads. Without the aliases, an output column could get the name
+/// of a table column, and `ORDER BY` would then sort by the output column.
 fn key_columns_sql(table: &Table) -> String {
     let rank = RankColumn::of(table).map_or("NULL".to_owned(), |column| column.rank_sql());
     format!("{rank} AS pgoutbox_rank, {} AS pgoutbox_digest", digest_sql(table))
@@ -358,7 +361,8 @@ fn parse_key(row: &SimpleQueryRow) -> Result<RowKey, Failure> {
     Ok(RowKey { rank: number(0), digest })
 }
 
-/// An SQL expression for a row's digest, as text. With an ID column, it omits the payload, which another consumer may clear.
+/// Returns an SQL expression for a row's digest, as text. It hashes the event ID, the identity value and the creation time, but not the
+/// payload, which another consumer of the outbox may clear. If the table has no ID column, the whole event must be hashed instead.
 fn digest_sql(table: &Table) -> String {
     if !table.has_column(&table.id_column) {
         return table.event_hash_sql();
@@ -369,7 +373,8 @@ fn digest_sql(table: &Table) -> String {
     format!("hashtextextended(ROW({})::text, 0)::text", columns.join(", "))
 }
 
-/// The `ORDER BY` list. Rows are sorted as in polling by status column, or else by their writing transaction.
+/// Returns the `ORDER BY` list. If the table has an identity column or a creation time, `unmarked_order_sql` sorts by that. Otherwise the
+/// rows of the oldest transaction come first.
 fn order_sql(table: &Table) -> String {
     if table.order_column.is_some() || table.created_at_sql().is_some() {
         table.unmarked_order_sql()
@@ -389,7 +394,7 @@ fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
     // The query looks up each row's location in this JSON object to get its index.
     let indexes = literal(&serde_json::Value::Object(indexes).to_string());
     let place = format!("({indexes}::jsonb ->> {LOCATION})::integer");
-    // Several partitions can have a row at the same position.
+    // Another partition can have a row with the same `ctid`. That row is not in the JSON object, so its `place` is NULL.
     format!(
         "SELECT * FROM ({} WHERE ctid = ANY ({}::tid[])) AS candidates WHERE place IS NOT NULL",
         page::select_rows_sql(table, &place, Some(&digest_sql(table))),

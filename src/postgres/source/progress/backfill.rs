@@ -16,7 +16,8 @@
 //! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from [`backfill_start`] on, and then
 //!    [`State::complete_backfill`] removes the pin.
 //! 6. [`next_session`] chooses to stream again. The reader suppresses the *overlap*, the events that the backfill has sent.
-//! 7. [`State::end_overlap`] pins the table again if a row from before the gap was not suppressed.
+//! 7. If the reader could not suppress a row from before the gap, that row's key may now end on an old event. [`State::end_overlap`] then
+//!    pins the table again, so that the backfill is repeated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,13 +94,14 @@ impl PinnedTables {
                 && table.fingerprint.is_some()
                 && table.check_shape().is_ok()
             {
-                // The table is readable, and its fingerprint shows that the publication covers it.
+                // The table is readable and has the configured columns. It has a `fingerprint` only while the publication streams it.
                 watched.extend(&table.member_oids);
                 to_survey.push((Arc::clone(table), SurveyGoal::Inventory));
             }
         }
 
-        // A table that was renamed away from its configured name still has that name in the slot's backlog.
+        // A table with a gap may have been renamed to a name that is not configured. Its older rows still arrive from the slot under the
+        // configured name, so they must be held too.
         for table in catalog.unconfigured.values() {
             if !sabotage::active(Fault::StreamRenamedGap)
                 && let Some(name) = state.renamed_with_gap(source, catalog, table)
@@ -231,6 +233,7 @@ impl PinnedTables {
         }
 
         let mut outcomes = self.outcomes.iter();
+        // A survey whose outcome is a `Target` counts as unfinished until that target is stored.
         let is_surveying = outcomes.any(|(_, outcome)| {
             matches!(outcome, SurveyOutcome::Running | SurveyOutcome::Target(_))
         });
@@ -285,8 +288,11 @@ pub fn next_session(
     state.action(source, catalog)
 }
 
-/// Returns the position from which a backfill numbers its events. Parked events are ordered by position, so it lies just
-/// before the slot's next commit, and after `last_parked`, the last stored event before that commit.
+/// Returns the position from which a backfill numbers its events. A position is a commit LSN and an ordinal.
+///
+/// Parked events are ordered by position, and backfilled events must precede those that the slot streams next. The LSN is therefore one
+/// byte before `slot_position`. `last_parked` is the last stored event before the slot's position. If an earlier backfill has parked it
+/// at this same LSN, the ordinals continue after it.
 pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Position {
     let backfill_lsn = if sabotage::active(Fault::NumberBackfillLast) {
         // This is far beyond any real position.

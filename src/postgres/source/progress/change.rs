@@ -1,6 +1,9 @@
 //! Describes one write of the stored state, which the tracker builds and its driver applies.
 //!
-//! After a backfill, the slot may stream some of the same rows again. That part of the stream is the *overlap*.
+//! After a backfill, the slot may stream some of the same rows again. That part of the stream is the *overlap*. If the reader sends such a
+//! row a second time, it *rewinds* the row's key to an old event. Unless the slot also brings the key's later rows, the backfill must then
+//! be repeated. A table's `closed_gap` is the stored record of its latest backfill, and tracks that need as a [`GapStage`]. In ascending
+//! order, the stages are `Passed` (the overlap is over), `Overlapping`, `Rewound` and `MustRepeat`.
 //!
 //! A *survey* measures the rows that a pinned table's backfill must read.
 
@@ -22,8 +25,7 @@ pub struct StateChange {
     pub(super) pins: Vec<(u32, PinChange)>,
     /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not pinned.
     pub(super) settled_snapshot: Option<WalSnapshot>,
-    /// The OID of a table of which the reader is about to send a row of the overlap, and the stage to record for its last
-    /// backfill. The stage says whether that backfill must be repeated, so that the row's key ends on its newest event.
+    /// Is set while the reader waits to send a row that rewinds its key. It holds the table's OID, and the stage that must be stored first.
     pub(super) pending_rewind: Option<(u32, GapStage)>,
     /// Whether the stream is settled past the overlap.
     pub(super) ends_overlap: bool,
@@ -44,7 +46,7 @@ impl StateChange {
         if let Some((oid, stage)) = self.pending_rewind {
             state.edit_entry(oid, |entry| {
                 if let Some(gap) = &mut entry.closed_gap {
-                    // Stages are ordered by the need for a repeat, which must not decrease here.
+                    // The stage may only rise, so that a stored `MustRepeat` is not lost.
                     gap.stage = gap.stage.max(stage);
                 }
             });
@@ -58,7 +60,8 @@ impl StateChange {
             if snapshot_time.is_some() {
                 state.checkpoint.at.clone_from(snapshot_time);
             }
-            // A session that drains the slot has only one snapshot. Once that is settled, the relay switches to polling.
+            // Before a switch to polling, a session *drains* the slot: it streams up to one fixed snapshot. That snapshot is now settled,
+            // so the relay no longer needs the slot.
             if self.config.drain.is_some() {
                 state.detach_slot();
             }

@@ -30,7 +30,8 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// The order of a check. Each stage relies on the earlier ones having read the server first.
 const STAGES: [Stage; 10] = [
-    // The snapshot must see every write that the statistics count, because no later read reports it again.
+    // A rise in the tables' write counters makes the tracker store the next snapshot, and each rise is noticed only once. The counters
+    // are therefore read first, so that the snapshot sees every write that they count.
     Stage::Statistics,
     Stage::Snapshot,
     // The catalog is at least as new as the snapshot, so it reveals every table to pin before the snapshot is stored.
@@ -175,7 +176,8 @@ impl Tracker {
                 }),
             Stage::Gate => {
                 check.has_read_catalog = true;
-                // The reader may discard a streamed transaction only within a *stable period*, in which the catalog is unchanged.
+                // With `large_transactions: stream`, the reader discards large transactions that have no events. That is safe only
+                // within a *stable period*, in which the tables and the publication have not changed.
                 self.end_stable_period_if_changed(check.began);
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
@@ -185,7 +187,7 @@ impl Tracker {
             Stage::Slot => self.slot_query(),
             Stage::Coverage => {
                 let is_unchanged = self.covered_signature.as_ref() == Some(&self.catalog.signature);
-                // Polling will backfill what a draining slot omits.
+                // A drain skips the verification, because the poller that follows it backfills any rows that the publication omitted.
                 if self.config.drain.is_none() && !is_unchanged {
                     return Some(Query::Coverage);
                 }
@@ -199,6 +201,7 @@ impl Tracker {
                 // Forget the snapshot that waited for the stream, if it is now stored or a coverage gap has made it useless.
                 self.checkpoints.release_pending(check.settled);
                 if let Some(settled) = check.settled {
+                    // Forget the overlap once the stream is settled past its end.
                     self.permit.overlap.take_if(|overlap| overlap.until <= settled);
                 }
                 self.plan_backfills()
@@ -229,7 +232,8 @@ impl Tracker {
             Response::Catalog(None) => {}
             Response::Catalog(Some(catalog)) => {
                 if catalog.signature != self.catalog.signature {
-                    // A rewrite gives every row a new `xmin`, which the statistics do not count.
+                    // The change may have rewritten a table. That gives every row a new `xmin`, so a new snapshot must be stored,
+                    // although the write counters have not moved.
                     self.checkpoints.note_possible_rewrite();
                 }
                 self.catalog = Arc::new(catalog);
@@ -289,9 +293,10 @@ impl Tracker {
         if self.written_to == Lsn::ZERO {
             self.written_to = snapshot.wal_end;
         }
-        // The barrier is unknown after the write that opened the session, and after an interrupted write. Both precede this
-        // snapshot.
+        // The barrier is still unknown if the last write was the one that opened the session, or was interrupted. Either write precedes
+        // this snapshot, so the snapshot's WAL position is a safe barrier.
         self.lower_barrier(snapshot.wal_end);
+        // A settled position before the barrier cannot be confirmed until it is stored, so it justifies a write of its own.
         let must_store = settled.is_some_and(|position| {
             self.permit.stored < position && position < self.permit.barrier
         });
@@ -309,7 +314,7 @@ impl Tracker {
                 stored,
                 &self.own_transactions,
             ),
-            // This is set while a row of the overlap waits at the gate, because it would rewind its key to an old event.
+            // Sending a row of the overlap again *rewinds* its key to an old event. Such a row waits at the gate until that is stored.
             pending_rewind: self.report.pending_rewind,
             ends_overlap: settled
                 .is_some_and(|position| position >= self.state.checkpoint.overlap_until)
@@ -330,8 +335,8 @@ impl Tracker {
 
     /// Lowers the barrier to `position`, which is known to follow the last registry write.
     ///
-    /// A drain keeps the barrier unknown, and so confirms only stored positions. It stops reading, so its writes of parked
-    /// events cannot wait for the stream to bring a later position.
+    /// A drain never lowers the barrier, so it stores every position before confirming it. Other sessions confirm a parked event once
+    /// the stream has passed the write that parked it. A drain cannot rely on that, because it stops reading at a fixed position.
     fn lower_barrier(&mut self, position: Lsn) {
         if self.config.drain.is_none() {
             self.permit.barrier = self.permit.barrier.min(position);
@@ -354,7 +359,8 @@ impl Tracker {
         let Self { config, state, catalog, pinned, .. } = self;
         pinned.report_gaps(config, state, settled);
         let (reason, ready_at) = pinned.next_session(config, state, catalog, self.written_to)?;
-        // Stream up to `ready_at` first, unless the reader is blocked: the slot may have rows that were deleted from their table.
+        // `ready_at` is where the WAL ended when the new session became necessary. Stream up to there first, because the slot may have
+        // rows that were since deleted, which a backfill would not find. A reader that is blocked at the gate cannot get that far.
         (ready_at <= settled || self.report.is_blocked_and_settled(now, self.confirmed))
             .then_some(reason)
     }

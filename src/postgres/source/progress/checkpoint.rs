@@ -30,11 +30,12 @@ const MAX_XID_AGE: u64 = 100_000;
 pub struct WalSnapshot {
     pub progress: Progress,
     pub wal_end: Lsn,
-    /// The server's time. A pending snapshot keeps it only if it covers new events.
+    /// The server's time when the snapshot was taken, as text. When a snapshot becomes pending without covering any new event, its own
+    /// time is dropped, so that the time in the stored state advances only with events.
     pub at: Option<String>,
 }
 
-/// The pending snapshot, and the evidence by which the next one is chosen.
+/// The pending snapshot, and the counters that show whether a newer snapshot is worth storing.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// Whether the session drains the slot before a switch to polling. It then stores only the snapshot that it started with.
@@ -45,12 +46,13 @@ pub(super) struct Checkpoints {
     taken_at: Option<Instant>,
     /// How many transactions with events the reader had read at that time.
     transactions: u64,
-    /// Further snapshots are stored until the progress horizon reaches this ID, and so covers the latest rows without an `xid`.
+    /// The `xmax` of the last snapshot that saw new rows. Those of them without an `xid` are covered only once the progress horizon
+    /// reaches this ID, so further snapshots are stored until it does.
     wanted_horizon: u64,
     /// The server's count of the rows inserted and updated in the tables, and when it was read.
     statistics: Option<(i64, Instant)>,
-    /// Rows were written since a snapshot was last considered. Filtered rows and updates produce no event, but stay
-    /// unprocessed until the snapshot advances.
+    /// Whether rows were written since a snapshot was last considered. An update, or an insert that a row filter excludes, produces no
+    /// event. Its row can nevertheless count as unprocessed until a newer snapshot is stored.
     has_writes: bool,
     /// Whether `has_writes` must also hold for the following snapshot. A check reads the catalog after its snapshot, so
     /// only the next snapshot is sure to see a table rewrite that the catalog shows.
@@ -120,7 +122,8 @@ impl Checkpoints {
 
         self.transactions = check.transactions;
         self.taken_at = Some(now);
-        // If the new snapshot is already settled, it is stored in place of the earlier one, whose time it must then carry.
+        // If the new snapshot is already settled, it is stored and the earlier one never is. Without events of its own, the new snapshot
+        // therefore inherits the earlier one's time, which would otherwise be lost.
         let mut earlier_time = settled_snapshot.as_ref().and_then(|snapshot| snapshot.at.clone());
         if earlier_time.is_some() && sabotage::active(Fault::DropEventTime) {
             earlier_time = None;
@@ -158,6 +161,7 @@ impl Checkpoints {
             return true;
         }
 
+        // There are no new rows. The snapshot is still useful if the last horizon is short of the wanted one and this one is further.
         let advances_lagging_horizon = last.horizon < self.wanted_horizon.min(*horizon);
         advances_lagging_horizon || last.snapshot.xmax + MAX_XID_AGE < snapshot.xmax
     }

@@ -34,7 +34,7 @@ pub struct TrackerConfig {
 #[derive(Debug)]
 pub struct OwnedState {
     pub state: State,
-    /// The session's own writes, which do not count as activity on the server.
+    /// The transactions in which this session wrote its state. The tracker ignores them when it asks whether anything has been committed.
     pub own_transactions: OwnTransactions,
     /// The catalog that `state` reflects.
     pub catalog: Catalog,
@@ -65,7 +65,8 @@ pub enum Input {
 /// The actions that the driver must take after a step.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Pass this to the reader before running `query`, because it may restrict what can be confirmed during a write.
+    /// A new permit for the reader. Pass it on before running `query`: if the query is a write, the permit may limit what the reader
+    /// confirms while that write is in flight.
     pub permit: Option<Arc<Permit>>,
     /// Run this query, and answer with [`Input::Response`] or [`Input::Failed`].
     pub query: Option<Query>,
@@ -86,7 +87,9 @@ pub enum Query {
     /// Describe the configured tables and those with the `known` OIDs, unless `current` is up to date.
     Catalog { current: Arc<Catalog>, known: Vec<u32> },
     /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
-    /// Each goal says whether to find the end of a backfill, or to list the rows of a table that cannot be backfilled.
+    ///
+    /// A table's goal is either to determine the range of rows that its backfill must send, or, if it cannot be backfilled, to list its
+    /// unprocessed rows. That list lets the tracker tell whether the stream delivers them all anyway.
     Survey { state: State, tables: Vec<(Arc<Table>, SurveyGoal)> },
     /// Read the slot's positions and the server's next transaction ID.
     Slot,

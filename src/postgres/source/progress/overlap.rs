@@ -36,7 +36,8 @@ impl BackfillOverlap {
     /// Adds an event from the parking table. Call this in order for each stored event that precedes the stream.
     ///
     /// `repeated_keys` collects the hashes of the keys whose last parked event came from the stream rather than a backfill.
-    /// The later events of such a key must be sent again instead of being suppressed.
+    /// That event has yet to be delivered, and may be older than events of its key that the backfill has sent. The key's later events
+    /// must therefore be sent again instead of being suppressed, so that the key ends on its newest event.
     pub fn add_stored(&mut self, stored: &ParkedEvent, repeated_keys: &mut HashSet<u64>) {
         let digest = digest(&stored.event);
         let shape = &stored.event.shape;
@@ -52,7 +53,9 @@ impl BackfillOverlap {
 
         let Some(key_parts) = &stored.key else { return };
         let key = ordering_hash(&shape.schema, &shape.table, key_parts);
-        if stored.place.commit_lsn.as_u64().is_multiple_of(RECORD_ALIGNMENT_BYTES) {
+        let came_from_stream =
+            stored.place.commit_lsn.as_u64().is_multiple_of(RECORD_ALIGNMENT_BYTES);
+        if came_from_stream {
             repeated_keys.insert(key);
         } else {
             repeated_keys.remove(&key);
@@ -66,7 +69,8 @@ impl BackfillOverlap {
     /// Returns the change that the core gets for a streamed event, or `None` if the event was discarded and must never be
     /// sent. For a `Change::Overlap`, the core decides whether it can suppress the event without breaking its key's order.
     ///
-    /// Digests are needed even if the backfill's snapshot saw the transaction: the row may have been deleted before the scan.
+    /// It would not suffice to test whether the backfill's snapshot saw the event's transaction. The row may have been deleted before the
+    /// backfill reached it, so only a digest proves that the event was settled.
     pub(super) fn classify(&mut self, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
         if commit_lsn >= self.until {
             if self.until != Lsn::ZERO {
@@ -90,17 +94,19 @@ impl BackfillOverlap {
 /// key is *rewound* to an old event. The stored state must record that first, as one of these stages:
 ///
 /// - `Rewound`: the slot will also bring the later rows of the key.
-/// - `MustRepeat`: the row predates a gap in the publication, so the slot may lack them, and the backfill is repeated.
+/// - `MustRepeat`: after the row was written, the table was missing from the publication for a time. The slot may therefore lack the
+///   later rows of the key, so the backfill is repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GapWatch {
     pub(super) oid: u32,
-    /// Whether the backfill began within the overlap of another, so that even rows with a known digest may be sent.
+    /// Whether the backfill began within the overlap of an earlier one. The events of a key that the earlier overlap has rewound are no
+    /// longer suppressed, so even a row whose digest is known may be sent.
     pub(super) is_nested: bool,
     /// The ID of the transaction that published the table again, if a change of the publication caused the gap.
     closed_by: Option<u64>,
     /// The snapshot up to which the table was backfilled.
     backfilled: PgSnapshot,
-    /// The stage that is stored. Stages are ordered by the need for a repeat.
+    /// The stage in the stored state. `MustRepeat` is the greatest, `Rewound` the next, and the lower ones have no rewind pending.
     stage: GapStage,
 }
 

@@ -83,10 +83,13 @@ pub struct Permit {
     pub coverage_gap: Option<Failure>,
     /// The position in the stored state. Later ones are reported in tagged form.
     pub stored: Lsn,
-    /// The end of the last write of the tables' entries and pins. Earlier positions are reported only once they are stored.
-    /// After a failover, a standby server could otherwise have the slot's position, but not the pins of the skipped tables.
+    /// The WAL position just after the last write that changed the stored list of tables or their pins.
+    ///
+    /// A position before the barrier is reported to the slot only once it is stored. Otherwise a failover could keep the slot's position
+    /// but lose that write, and with it the pin which records that the slot has missed rows of a table.
     pub(super) barrier: Lsn,
-    /// The state cannot be written. Only a confirmation frees WAL, so the barrier does not apply.
+    /// Whether the stored state currently cannot be written. The barrier is then ignored, because waiting for a write would keep the slot
+    /// from releasing any WAL.
     pub(super) is_unwritable: bool,
     /// The snapshot and the start time of the last check that verified the catalog.
     pub(super) catalog_check: Option<(PgSnapshot, Instant)>,
@@ -94,9 +97,11 @@ pub struct Permit {
     pub(super) catalog: Option<Arc<Catalog>>,
     /// The period without catalog changes up to that check. It is tracked only with `large_transactions: stream`.
     pub(super) stable_catalog: Option<StableCatalog>,
-    /// The slot was found unchanged after this many [reconnects](StreamReport::reconnects).
+    /// The value of [`StreamReport::reconnects`] for which a check has verified that no other client moved the slot while the reader was
+    /// disconnected.
     pub(super) verified_reconnects: u32,
-    /// The reader may return from protocol 1 to protocol 2 while its count of reconnects equals this value.
+    /// Allows a reader that has fallen back to protocol 1 to return to protocol 2. The permission holds only while
+    /// [`StreamReport::reconnects`] equals this value, so that it does not also end a later fallback.
     pub(super) end_fallback_at_reconnects: Option<u32>,
     /// The OIDs of the relations whose rows wait at the gate until the session ends, for example for a backfill.
     pub(super) held: BTreeSet<u32>,
@@ -144,15 +149,19 @@ impl StreamReport {
         Self { watched_digests: std::mem::take(&mut self.watched_digests), ..*self }
     }
 
-    /// The position before which every event is settled. Idle positions count before the relay has confirmed them.
+    /// Returns the position before which every event is settled, given that the relay has confirmed up to `confirmed`. If that covers the
+    /// last event, the result extends to `idle_position`, because no event lies in between.
     pub(super) fn settled(&self, confirmed: Lsn) -> Lsn {
-        // Do not go beyond this report, which lacks the digests of later rows.
+        // `confirmed` may be newer than this report. The tracker must have the `watched_digests` of all rows before the result, so the
+        // result may not exceed what the report has received.
         let confirmed = confirmed.min(self.received);
         if self.last_event_end <= confirmed { confirmed.max(self.idle_position) } else { confirmed }
     }
 
-    /// Whether the reader is blocked, and the earlier transactions are confirmed or have had time to be. The time limit is
-    /// for parked events, whose confirmation waits for a later position that a blocked reader never receives.
+    /// Whether the reader is blocked, and either all events that it has read are confirmed or [`STALL_THRESHOLD`] has passed.
+    ///
+    /// The time limit is needed for parked events. Such an event is confirmed only once the stream has passed the write that parked it,
+    /// and a blocked reader never gets that far.
     pub(super) fn is_blocked_and_settled(&self, now: Instant, confirmed: Lsn) -> bool {
         self.blocked_since
             .is_some_and(|since| self.last_event_end <= confirmed || now >= since + STALL_THRESHOLD)
@@ -190,7 +199,9 @@ impl Permit {
     }
 
     /// Returns the position to report to the slot for `confirmed`, or `None` if the tracker must store it first.
-    /// `lacks_receipts` selects a tag which tells the next session that receipts were discarded without a stored record.
+    ///
+    /// `lacks_receipts` says that the relay has discarded receipts, and has not recorded that loss in the stored state yet. The position
+    /// then gets a different tag, from which the next session learns of the loss.
     pub(super) fn slot_position(&self, confirmed: Lsn, lacks_receipts: bool) -> Option<Lsn> {
         if confirmed <= self.stored {
             return Some(confirmed);

@@ -24,7 +24,8 @@ use crate::primitives::sabotage::{self, Fault};
 /// protocol 2 for the longest of these durations.
 const FALLBACK_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(10), longest: Duration::from_secs(3600) };
-/// How far `restart_lsn` may fall short of a position. On an idle server, it stays a few records before the WAL's end.
+/// A fallback may end although `restart_lsn` is this far short of [`FallbackPeriod::until`]. Without a tolerance, it would never end on
+/// an idle server, where `restart_lsn` stays a few records before the end of the WAL.
 const RESTART_TOLERANCE_BYTES: u64 = 8192;
 /// A check that is overdue by more than this may have missed a short-lived table.
 const MAX_CHECK_DELAY: Duration = Duration::from_secs(10);
@@ -65,6 +66,8 @@ impl Tracker {
     /// Ends the stable period if the check that began at `began` has found another catalog, or may have missed one.
     pub(super) fn end_stable_period_if_changed(&mut self, began: Instant) {
         let Self { permit, catalog, config, .. } = self;
+        // The permit still has the catalog and the start time of the previous check. A catalog's `signature` changes whenever its tables
+        // or the publication do.
         let has_changed =
             permit.catalog.as_ref().is_none_or(|previous| previous.signature != catalog.signature);
         let is_late = permit
@@ -85,8 +88,8 @@ impl Tracker {
 
     /// Uses a sample to start a stable period, verify a reconnect and end a fallback, as needed.
     ///
-    /// `reconnects` is the reader's count when the check began. The check has verified since then that no other session
-    /// has taken over, which is not known for any later reconnect.
+    /// `reconnects` is how often the reader had reconnected when this check began. Only those reconnects can be verified, because a later
+    /// one may have happened after the check made sure that no other session has taken over.
     pub(super) fn on_slot_sample(&mut self, now: Instant, sample: SlotSample, reconnects: u32) {
         // A table has several members if it has partitions or inheritance children.
         let can_hide_changes = !self.config.source.patterns.is_empty()
@@ -100,7 +103,7 @@ impl Tracker {
             .get_or_insert(StableCatalog { first_xid: sample.next_xid, can_hide_changes });
 
         if self.permit.verified_reconnects != reconnects {
-            // `report` is the reader's latest report, and `permit.stored` is the position in the stored state.
+            // The relay cannot have confirmed more than it has received or stored. If the slot is further, another client has moved it.
             let furthest_read = self.report.received.max(self.permit.stored);
             // The relay may tag a position by confirming it a byte or two short. `untagged` returns the real position.
             let is_unchanged =
@@ -113,7 +116,7 @@ impl Tracker {
             }
         }
 
-        // The permit lets the reader return to protocol 2 only while its count of reconnects has the given value.
+        // The permission to return to protocol 2 is tied to the current count of reconnects, so that it cannot end a later fallback.
         if self.report.protocol == Protocol::V1
             && self.permit.end_fallback_at_reconnects != Some(reconnects)
             && self.fallbacks.try_end(now, sample, self.report.received)
