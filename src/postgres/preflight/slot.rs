@@ -37,7 +37,7 @@ pub async fn check(
     let Preflight { findings, slot, view, decision, recovers_slot, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
     let state_table_error = match StateFormat::read(context.session, name).await? {
-        // The oldest format records only that the slot existed. The relay can stream with it, but can neither park events nor run retention.
+        // The oldest format records only that the slot existed. The relay can stream with it, but not park events or run retention.
         StateFormat::V0 => {
             let finding =
                 Finding::from_failure_with_leading_subject(&StateFormat::migration_needed());

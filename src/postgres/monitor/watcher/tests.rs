@@ -165,7 +165,7 @@ fn the_disk_forecast_uses_the_configured_volume_size_or_path() {
         let mut fixture = Fixture { disk, ..Fixture::new(wal_volume) };
         fixture.reports(10)[9].seconds_to_full_disk
     };
-    // The WAL files occupy 200 of the 1,000 MiB. If they cannot be listed, the 50 MiB that the slot retains in the last sample count instead.
+    // The WAL files occupy 200 of the 1,000 MiB. If they cannot be listed, the 50 MiB that the slot retains by then count instead.
     let size = || Some(WalVolume::Size(1000 * MIB));
     let files = WalFiles { used_bytes: Some(200 * MIB), segment_age_seconds: None };
     assert_eq!(
