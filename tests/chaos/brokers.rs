@@ -72,6 +72,7 @@ enum Reader {
     },
 }
 
+/// A topic, queue, webhook or stream with its consumer. Dropping it deletes the destination.
 pub struct Destination {
     pub proxy: Proxy,
     /// The configuration of a sink that connects through the proxy.
@@ -128,6 +129,7 @@ impl Destination {
     }
 
     fn start_webhook(name: String) -> Self {
+        // The webhook is behind nginx. This directive removes nginx's limit on the size of a request.
         let nginx_directives = "client_max_body_size 0;";
         let server = RUNTIME.block_on(WebhookServer::start(nginx_directives));
         let proxy = RUNTIME.block_on(Proxy::start(server.nginx.port));
@@ -146,7 +148,9 @@ impl Destination {
         let server = NatsServer::start("max_payload: 8MB");
         let (proxy, streams) =
             RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });
-        RUNTIME.block_on(streams.create(&name, json!({})));
+        // The stream's name is also its subject.
+        let extra_stream_settings = json!({});
+        RUNTIME.block_on(streams.create(&name, extra_stream_settings));
         let sink = json!({"nats": {"servers": format!("127.0.0.1:{}", proxy.port())}});
         Self {
             proxy,

@@ -1,9 +1,11 @@
 //! Builds a relay's configuration from the current state of a chaos walk. If the walk also runs an earlier release of
 //! pgoutbox (the option `old_binary`), the newer settings are left out.
 //!
-//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. Each *generation*
-//! of the configuration can deliver the events that the previous one could not. A *tenant* is a table that matches the
-//! pattern `tenant_*.outbox`.
+//! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. A *tenant* is a table
+//! that matches the pattern `tenant_*.outbox`.
+//!
+//! The walk writes some events that the configuration cannot deliver, because they are too large, have no route or violate a schema. It
+//! later increments the configuration's *generation*, which relaxes the size limit, the route and the schema enough for those events.
 
 use std::collections::BTreeMap;
 
@@ -68,24 +70,27 @@ impl Walk<'_> {
             sinks[sink_name(unused)] = self.destinations[unused].sink.clone();
         }
 
-        // The route matches ordinary events, and those that had no route in an earlier generation `n`.
+        // An ordinary event has the type `event-<number>`. An event that must have no route in generation `n` has the type
+        // `new<n>-<number>`. The route matches the ordinary events, and the unrouted events of all earlier generations.
         let types = (0..self.generation).fold("event".to_owned(), |all, n| format!("{all}|new{n}"));
         let mut route = destination.route.clone();
         route["sink"] = json!(sink_name(relay.sink));
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
-        // This leaves the records unchanged, but makes the relay look up column declarations.
+        // Half of the configurations use a header converter. It leaves these records unchanged, but makes the relay look up how the
+        // table's columns are declared, so that this code also runs under faults.
         if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
         }
-        // Earlier releases can lose records with old timestamps.
+        // The column `record_time` gives some Kafka records a timestamp that is hours old. Earlier releases can lose such records.
         let is_kafka = matches!(self.scenario.sinks[relay.sink], Broker::Kafka);
         if is_kafka && self.options.old_binary.is_none() {
             route["timestamp"] = json!({"column": "record_time"});
         }
 
         let mut alert_rules = Vec::new();
-        // Spans and alerts are enabled so that the walk can search them for leaked payloads.
+        // Spans and alerts are enabled so that the walk can search them for leaked payloads. Like the schedule table, these settings
+        // are used only in walks without an earlier release.
         if self.has_schedule() {
             route["trace_context"] = json!({"column": "trace", "optional": true});
             alert_rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
@@ -116,7 +121,8 @@ impl Walk<'_> {
         let mut checked = route.clone();
         let file = self.log_dir.join(format!("schema-{}.json", self.generation));
         if !file.exists() {
-            // The payload is an array that begins with the event's generation, so only earlier generations are valid.
+            // The payload of a `checked` event is an array that begins with the generation in which it was written. The schema accepts
+            // only the events of earlier generations.
             let schema = json!({"prefixItems": [{"exclusiveMaximum": self.generation}]});
             std::fs::write(&file, schema.to_string()).expect("the log directory is writable");
         }
@@ -151,7 +157,8 @@ impl Walk<'_> {
             if self.scenario.retention {
                 config["retention"] = json!({"keep": "1m"});
             }
-            // Another time column can be named only under `retention`. Keeping rows for an hour deletes none during a walk.
+            // A time column other than `created_at` can be configured only under `retention`. If this walk must not delete rows, they
+            // are kept for an hour, which is longer than it runs.
             if table.shape.time_column != "created_at" {
                 let keep = if self.scenario.retention { "1m" } else { "1h" };
                 config["retention"] = json!({"keep": keep, "column": table.shape.time_column});

@@ -22,16 +22,18 @@ pub struct Arrival {
     pub key: String,
     /// The event's number.
     pub event: usize,
-    /// The number of the process that sent it, or 0 at a receiver that deduplicates.
+    /// The number of the process that sent it, from a header. It is always 0 for webhooks and NATS, because they deduplicate only if
+    /// all processes send the same headers.
     pub process: usize,
 }
 
 /// A fault that can hold up a request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum DelayCause {
-    /// After the thaw, the process sends what it had received, even if another process has taken over.
+    /// The process is suspended. When it resumes, it sends the events that it had read, even if another process has taken over.
     Freeze { process: usize },
-    /// A process receives old data when the link resumes, and only then learns that another has taken over.
+    /// The link to PostgreSQL is stalled. When it resumes, a process first receives old events, and only then learns that another
+    /// process has taken over.
     DatabaseStall,
     /// The link is stalled or slow, so a request on one connection can arrive after its retry on another.
     SinkStall { sink: usize },
@@ -61,7 +63,7 @@ struct Delay {
 pub struct Delays(Vec<Delay>);
 
 impl DelayCause {
-    /// Returns the name under which the test's final report counts this exemption.
+    /// Returns the label under which the test's final report counts the late records that this fault explains.
     pub fn describe(self) -> &'static str {
         match self {
             Self::Freeze { .. } => "in flight in a frozen process that was superseded",

@@ -69,7 +69,7 @@ impl Walk<'_> {
             self.delays.begin(cause);
         }
         if fault.fails_requests() {
-            // Failed requests can justify that a running resend leaves keys incomplete.
+            // The fault can fail the requests of a running resend, so tell the walk's checks to accept the keys that it leaves incomplete.
             self.record_resend_disturbance(&Disturbance::SinkFailure);
         }
         let end_step = self.step + self.rng.random_range(1..=4);
@@ -93,7 +93,7 @@ impl Walk<'_> {
         })
     }
 
-    /// Returns the proxy of a link.
+    /// Returns the proxy of a link. `destinations` has one entry per sink, so it has none for [`POSTGRES_LINK`].
     pub fn link_proxy(&self, link: usize) -> &Proxy {
         self.destinations.get(link).map_or(&self.postgres_proxy, |destination| &destination.proxy)
     }
@@ -110,6 +110,7 @@ impl Walk<'_> {
 
     pub fn end_all_faults(&mut self) -> Result {
         for _ in 0..MAX_REPAIR_ATTEMPTS {
+            // Every fault is due by this step. Once none is left, the remaining attempts do nothing.
             self.end_faults_due_by(u64::MAX)?;
         }
         if self.faults.is_empty() {
@@ -122,7 +123,7 @@ impl Walk<'_> {
     /// Undoes a fault. Returns false if a lock prevented that.
     fn end_fault(&mut self, fault: &Fault) -> Result<bool> {
         if let Some(cause) = fault.delay_cause() {
-            // The fault cannot have held up a later event, or a request of a later process.
+            // Record how many events and processes exist now. The fault cannot explain a late delivery that involves a newer one.
             let end = FaultEnd {
                 time: Instant::now(),
                 events: self.events.len(),
@@ -157,6 +158,7 @@ impl Walk<'_> {
                 }
                 self.log_detail(format!("thaw r{relay}"));
             }
+            // The walk restarts the missing instances once this fault is off its list.
             Fault::Down { .. } => {}
             Fault::Stalled { link } => {
                 self.link_proxy(*link).resume();

@@ -71,7 +71,8 @@ impl Walk<'_> {
         counts
     }
 
-    /// Fails if a relay has exceeded the `allowed` deliveries for more than half of its events.
+    /// Fails if a relay has redelivered more than half of its events in `allowed`. That list says how often each relay may have
+    /// delivered each event, and usually comes from [`Self::delivery_counts`] before the action.
     pub fn check_no_mass_redelivery(
         &self,
         action: &str,
@@ -99,6 +100,7 @@ impl Walk<'_> {
 
     /// Counts the deliveries without resends. Returns `None` if the relay never had to deliver the event.
     fn delivery_count(&self, (relay, number): RelayAndEvent) -> Option<usize> {
+        // An obligation is the walk's record of one relay's deliveries of the event. `delivered_to_sinks` has an entry for each of them.
         let obligation = self.events[number].obligations.get(&relay)?;
         Some(obligation.delivered_to_sinks.len() - obligation.resends)
     }
@@ -114,8 +116,8 @@ impl Walk<'_> {
             slots.join(",")
         );
 
-        // Keep writing, because an idle relay stores nothing. A timeout is no error, because a relay that uses a status
-        // column needs no snapshot.
+        // Check 40 times, 75 ms apart. Commit a few events now and then, because an idle relay stores no progress. A timeout is no error,
+        // because a relay that uses a status column needs no snapshot.
         for round in 0..40 {
             if round % 10 == 0 {
                 self.write()?;
@@ -140,7 +142,7 @@ impl Walk<'_> {
                         || instance.status().is_some_and(|status| status["state"] == "halted")
                 };
                 if self.relays[relay].instances.iter_mut().any(is_halted) {
-                    // This also collects the last output of an instance that has exited.
+                    // Restarting an instance that has exited saves its last output, which `reported_problems` then includes.
                     self.start_missing_instances(relay)?;
                     let complaints = self.reported_problems(relay);
                     return Err(format!(

@@ -64,8 +64,8 @@ pub enum Disturbance {
 pub struct IncompleteList {
     /// The entries at the previous check. All of them are justified.
     entries: Vec<Entry>,
-    /// The request time and table index of each resend that has listed a whole table. They are kept here because a
-    /// later entry for the table replaces theirs.
+    /// The request time and table index of each resend that has listed a whole table as incomplete. `entries` is not enough for this,
+    /// because the relay replaces a table's entry when a later resend lists the same table.
     abandoned_tables: BTreeSet<(OffsetDateTime, usize)>,
     /// The disturbances that may have been in effect at some time since the previous call of `sample`.
     recent: BTreeSet<Disturbance>,
@@ -82,8 +82,8 @@ impl Subject {
 }
 
 impl Entry {
-    /// Returns the disturbances of which any one justifies the entry. The cause `too_many_keys` has none, because no
-    /// walk has enough keys.
+    /// Returns the disturbances of which any one justifies the entry. Nothing justifies the cause `too_many_keys`, because no walk has
+    /// enough keys to reach the relay's limit for the list.
     fn possible_reasons(&self) -> Vec<Disturbance> {
         use Disturbance::{
             Cancellation, Cleanup, Deletion, Parking, Rejection, RouteChange, SinkFailure,
@@ -116,7 +116,8 @@ impl IncompleteList {
         self.recent = current;
     }
 
-    /// Accepts the stored entries and returns how many are new, or returns the first one that has no reason.
+    /// Checks the entries that the relay has stored, and remembers them for the next check. Returns how many are new, or the first
+    /// unjustified entry as the error.
     pub fn update(&mut self, entries: Vec<Entry>) -> Result<usize, Entry> {
         let mut new_entries = 0;
         for entry in entries.iter().filter(|entry| !self.is_known(entry)) {
@@ -152,8 +153,8 @@ impl IncompleteList {
         entry.possible_reasons().iter().any(has_affected_resend)
     }
 
-    /// Returns the subject of an entry that excuses this record. It must be among those in `status`, which the relay
-    /// shows to operators. An entry for a whole table excuses only the resends that have listed that table.
+    /// Returns the subject of an entry that excuses this record. The subject must also be in `status`, the list that the relay's status
+    /// shows to operators. An entry for a whole table excuses the record only if the record's own resend has listed that table.
     pub fn find_excusing_subject(
         &self,
         record: &ResentRecord,

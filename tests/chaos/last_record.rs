@@ -3,8 +3,7 @@
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
 //! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
-//! configuration is deployed, and every event must be delivered or skipped. An *exposure* records that events may be
-//! read from a table or miss the slot, which exempts some from the checks of order or delivery.
+//! configuration is deployed, and every event must be delivered or skipped.
 //! An event's *obligation* records, for one relay, the sinks that have received it and its exemptions from the checks.
 
 use time::OffsetDateTime;
@@ -61,6 +60,7 @@ impl Walk<'_> {
                 let events = [(stale.relay, stale.last), (stale.relay, stale.newest)];
                 return self.fail_if_any("rewound: a key ends on an old event", &events);
             }
+            // Act as an operator: restart missing instances, apply the printed fixes and retry parked events.
             self.repair_relay(stale.relay)?;
             pause_ms(500);
             self.read_all_deliveries()?;
@@ -108,6 +108,7 @@ impl Walk<'_> {
 
         // An event without a table is a logical message, which only the slot can repeat.
         let Some(table) = newest.source else {
+            // `exposure_of_all_sources` is set if an action since the last settle point may have caused a gap or a backfill of all tables.
             let streams_without_gap =
                 self.relays[relay].exposure_of_all_sources.is_none() && !self.relays[relay].polls;
             return Ok(
@@ -143,8 +144,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Exempts the repeat of an event from before its table was renamed. A deduplication ID includes the table's name, so
-    /// a receiver accepts that repeat, but discards the repeats of later events.
+    /// Exempts a key whose last record is a duplicate of an event from before its table was renamed. A deduplication ID includes the
+    /// table's name, so the receiver takes that duplicate for a new event. It still discards the duplicates of the events from after the
+    /// rename, which leaves the key on the old event.
     fn exemption_of_renamed_table(
         &self,
         relay: usize,
@@ -174,7 +176,8 @@ impl Walk<'_> {
             return Some("the rest of the key went to another sink");
         }
 
-        // A receiver that deduplicates accepts only the repeats that first went to the other sink.
+        // Suppose that the relay repeats both events after the route has moved. A receiver that deduplicates accepts `last` if that
+        // first went to the other sink, but discards `newest`, which it already has.
         let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
         let last_obligation = last.obligations.get(&relay)?;
         let first_went_to_other_sink = last_obligation.resends == 0
@@ -197,7 +200,7 @@ fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'s
     {
         return Some(reason);
     }
-    // A sequence with a `CACHE` does not follow the insertion order.
+    // A read from the table orders rows by their serial column. A sequence with a `CACHE` does not follow the insertion order.
     let is_ordered = |event: &Event| event.has_sequence && !event.has_cached_sequence;
     if newest.source.is_some() && !(is_ordered(last) && is_ordered(newest)) {
         return Some("the table has no reliable order column");

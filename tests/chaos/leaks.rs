@@ -13,7 +13,8 @@ use crate::walk::Walk;
 
 const UNAUTHENTICATED_ENDPOINTS: [&str; 4] = ["/status", "/alerts", "/readyz?verbose", "/metrics"];
 
-/// The SQLSTATEs that the test's trigger raises. A trigger can raise any, also one whose usual message has no row data.
+/// The SQLSTATEs that the trigger in [`quote_rows`] raises. A trigger can put row data into an error with any code, so the relay must
+/// not trust a message because of its code.
 /// These are `raise_exception`, `check_violation`, `insufficient_privilege`, `lock_not_available` and `serialization_failure`.
 const SQLSTATES: [&str; 5] = ["P0001", "23514", "42501", "55P03", "40001"];
 
@@ -29,6 +30,7 @@ impl Walk<'_> {
             }
         }
         for path in fs::read_dir(&self.log_dir)?.flatten().map(|it| it.path()) {
+            // Check only the logs of `pgoutbox run`, and not those of PostgreSQL or of other commands.
             if path.to_string_lossy().ends_with("-run.log") {
                 outputs.push((path.display().to_string(), fs::read(path)?));
             }
@@ -51,6 +53,7 @@ impl Walk<'_> {
 /// This action makes PostgreSQL quote rows in its errors. For two seconds, a constraint or a trigger rejects the relay's
 /// writes to the first table: moves of scheduled events, marks and deletions. Returns whether the action was possible.
 pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
+    // The action needs the schedule table, from which the relays move due events to the first table.
     if !walk.has_schedule() {
         return Ok(false);
     }
@@ -82,6 +85,7 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
     let first_table = Some(0);
     let event_count = 2;
     walk.write_to(first_table, Kind::Plain, event_count)?;
+    // Schedule a few events. Like every action, `schedule` takes a relay's index, but it does not use it.
     let ignored_relay = 0;
     super::actions::scheduling::schedule(walk, ignored_relay)?;
     walk.make_scheduled_events_due()?;
@@ -90,7 +94,8 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.check_leaks()?;
     }
 
-    // Remove the fault, and release the scheduled rows that failed permanently. Lock timeouts are retried.
+    // Remove the fault. Then clear the error of the scheduled rows that have no retry time, so that the relays try to move them again.
+    // `execute_unless_locked` returns false after a lock timeout, so each statement is repeated until it succeeds.
     while !walk.execute_unless_locked(remove)? {}
     let clear_errors =
         format!("UPDATE {SCHEDULE_TABLE} SET error = NULL WHERE schedule_retry_at IS NULL");

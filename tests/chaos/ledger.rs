@@ -2,8 +2,8 @@
 //! deliver them, and of the documented exemptions from delivery or order.
 //!
 //! A *walk* is one seeded run of random actions. At a *settle point*, all faults end, the current configuration is
-//! deployed, and every event must be delivered or skipped. Each *generation* of the configuration can deliver the
-//! events that the previous one could not.
+//! deployed, and every event must be delivered or skipped. The walk writes some events that the configuration cannot deliver.
+//! It later increments the configuration's *generation*, which relaxes the settings enough for those events.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ pub struct Event {
     /// Whether that sequence has a `CACHE`, so that its values do not follow insertion order.
     pub has_cached_sequence: bool,
     pub outcome: Outcome,
-    /// A lower bound of a scheduled event's `deliver_at`, once that is within the walk.
+    /// The earliest time at which a scheduled event may be delivered. It is `None` for other events, and while the event is still
+    /// scheduled for after the end of the walk.
     pub due: Option<time::OffsetDateTime>,
     /// What has happened to the event, for the report of a failure.
     pub history: Vec<String>,
@@ -83,8 +84,8 @@ pub struct Obligation {
     pub resends: usize,
 }
 
-/// How a source departs from uninterrupted streaming, until the next settle point. Each variant allows the exemptions
-/// of those before it.
+/// The way in which a relay may depart from streaming a source's events from its slot, until the next settle point. It decides which
+/// exemptions those events get in [`Event::grant_exemptions`]. Each variant also allows the exemptions of the variants before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposure {
     /// Rows may be read from the table, but the slot still receives every event.
@@ -95,7 +96,8 @@ pub enum Exposure {
     ChildGap,
 }
 
-/// Returns the `max_event_size` of a generation. It is above 8 KiB, because smaller values never make an event undeliverable.
+/// Returns the `max_event_size` of a generation, which starts at 10 KiB and grows by 1 KiB. The limit must be above 8 KiB, because
+/// the relay keeps a column value up to that size even in an oversized row, and could then still deliver the event.
 pub fn max_event_bytes(generation: usize) -> usize {
     (10 + generation) * 1024
 }
@@ -126,6 +128,7 @@ impl Event {
     pub fn payload(&self) -> String {
         match self.kind {
             Kind::NullPayload => String::new(),
+            // The 100 extra bytes exceed this generation's limit, but fit into that of the next.
             Kind::Oversized(generation) => {
                 format!(
                     "{PAYLOAD_MARKER}{}{}",
@@ -133,9 +136,11 @@ impl Event {
                     "x".repeat(max_event_bytes(generation) + 100)
                 )
             }
+            // The JSON Schema requires the first element to be below the configuration's generation.
             Kind::Invalid(generation) => {
                 format!(r#"[{generation},{},"{PAYLOAD_MARKER}"]"#, self.number)
             }
+            // The only field of each version of the Avro schema is `f<version>`.
             Kind::Versioned(version) => {
                 format!(r#"{{"f{version}": "{PAYLOAD_MARKER}{}"}}"#, self.number)
             }
@@ -145,7 +150,7 @@ impl Event {
 
     /// Returns the bytes that a sink must receive for this event.
     pub fn expected_value(&self) -> Vec<u8> {
-        // Avro encodes a string's length as a zigzag varint, which is one byte for these short strings.
+        // Avro prefixes a string with its length as a zigzag varint. For these short strings, that is one byte with twice the length.
         let avro_string = |text: String| [&[text.len() as u8 * 2][..], text.as_bytes()].concat();
         match self.kind {
             Kind::Versioned(schema_id) => {

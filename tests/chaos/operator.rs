@@ -1,10 +1,11 @@
 //! Plays the operator in a chaos walk: it runs the fixes that pgoutbox prints, and waits until the relays have delivered.
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. At a *settle
-//! point*, all faults end, the current configuration is deployed, and every event must be delivered or skipped. An
-//! *exposure* records that events may be read from a table or miss the slot, which exempts some from the checks of
-//! order or delivery. Without a table, it applies to all events. Each *generation* of the configuration can deliver the
-//! events that the previous one could not.
+//! point*, all faults end, the current configuration is deployed, and every event must be delivered or skipped. The walk
+//! writes some events that the configuration cannot deliver. Incrementing its *generation* relaxes the settings enough for those events.
+//!
+//! Some guarantees hold only while a relay streams from its slot. An *exposure* tells the walk's checks that a relay may instead read
+//! events from a table (`TableRead`), or that events may also miss the slot (`Gap`).
 //!
 //! An event's *obligation* records that one relay must deliver it, and any exemption from that. The *old binary* is an
 //! earlier release, which the walk may upgrade from and roll back to.
@@ -26,6 +27,9 @@ pub const LONG_TIMEOUT_MS: u64 = 60_000;
 
 /// While the operator waits for a relay, it runs `pgoutbox check` once in this many rounds of repairs.
 const ROUNDS_PER_CHECK: u64 = 5;
+
+/// In place of a table's index, this makes an exposure apply to all tables and to logical messages.
+const ALL_SOURCES: Option<usize> = None;
 
 /// Returns the gaps that a relay's status reports, in any of the three fields that can have them.
 fn gaps(status: &Value) -> Vec<&Value> {
@@ -59,9 +63,10 @@ impl Walk<'_> {
         let mut output = self.run_command(relay, &args, timeout_ms)?;
         for attempt in 0..5 {
             if output.code == Some(0) {
-                // `init` can defer the creation of the slot to `run`, which polls until then. An interrupted `init` can too.
+                // This `init`, or an earlier one that was interrupted, may have left the creation of the slot to `pgoutbox run`.
+                // The relay then polls until it has created the slot.
                 if output.text.contains("deferred slot") {
-                    self.record_exposure(relay, None, Exposure::Gap);
+                    self.record_exposure(relay, ALL_SOURCES, Exposure::Gap);
                 }
                 return Ok(());
             }
@@ -104,7 +109,8 @@ impl Walk<'_> {
                     );
                 }
             }
-            // A backfill may precede the slot, and an instance with the previous configuration ignores a new table.
+            // The table's new events can miss the slot in two cases. The relay may create its slot only after it has sent the existing
+            // rows, and a running instance ignores the table until it gets the new configuration.
             if sends_existing || !self.relays[relay].instances.is_empty() {
                 self.record_exposure(relay, Some(table), Exposure::Gap);
             }
@@ -112,7 +118,7 @@ impl Walk<'_> {
 
         // The old binary creates its slot only after the backfill.
         if sends_existing && self.runs_old_binary {
-            self.record_exposure(relay, None, Exposure::Gap);
+            self.record_exposure(relay, ALL_SOURCES, Exposure::Gap);
         }
         Ok(())
     }
@@ -123,11 +129,12 @@ impl Walk<'_> {
     }
 
     pub fn recover(&mut self, relay: usize, timeout_ms: u64) -> Result {
-        self.record_exposure(relay, None, Exposure::TableRead);
+        self.record_exposure(relay, ALL_SOURCES, Exposure::TableRead);
         self.run_command(relay, &["recover"], timeout_ms).map(drop)
     }
 
-    /// Returns the problems and fixes that a relay reported when it exited, and a line for each one in its status.
+    /// Returns the last output of an instance that has exited, followed by lines of the form `state: table: reason: fix`. There is one
+    /// line for each running instance's status and for each gap in it. Absent fields are left out.
     pub fn reported_problems(&self, relay: usize) -> String {
         let mut text = self.relays[relay].exit_message.clone();
         for status in self.relays[relay].instances.iter().filter_map(Instance::status) {
@@ -152,10 +159,11 @@ impl Walk<'_> {
             // The fix may be a repeat or out of date. If it is needed, it is reported again.
             self.execute_unless_locked(statements).ok();
         }
+        // This fix means that the relay was switched to polling while its slot still had events that it must stream first.
         if self.relays[relay].polls && text.contains("with its previous configuration") {
             self.log_detail(format!("r{relay} returns to WAL mode to drain its slot"));
             self.relays[relay].polls = false;
-            self.record_exposure(relay, None, Exposure::Gap);
+            self.record_exposure(relay, ALL_SOURCES, Exposure::Gap);
             return self.restart(relay);
         }
         if text.contains("pgoutbox recover") {
@@ -189,6 +197,7 @@ impl Walk<'_> {
             );
             let has_source =
                 self.relays[relay].polls || !self.sql.rows(&active_slot_sql)?.is_empty();
+            // Without `monitor`, the status cannot tell yet whether there are gaps.
             if !has_source || status["monitor"].is_null() || !gaps(&status).is_empty() {
                 return Ok(false);
             }
@@ -208,6 +217,7 @@ impl Walk<'_> {
         for relay in self.live_relays() {
             let config = self.config(relay);
             let shard_count = self.relays[relay].shards;
+            // During a reshard, the instances of the other set have a different configuration on purpose.
             let is_outdated = |instance: &Instance| {
                 instance.shard.count == shard_count && instance.config != config
             };
@@ -225,8 +235,8 @@ impl Walk<'_> {
         self.run_repair_round(relay, first_round)
     }
 
-    /// Does the work of [`Self::repair_relay`] in a loop whose rounds count from 1. Some rounds also apply the fixes
-    /// of `pgoutbox check`.
+    /// Starts missing instances, applies fixes and retries parked events, for a caller that does so repeatedly and counts its rounds
+    /// from 1. Once in [`ROUNDS_PER_CHECK`] rounds, this also applies the fixes of `pgoutbox check`.
     pub fn run_repair_round(&mut self, relay: usize, round: u64) -> Result {
         self.start_missing_instances(relay)?;
         let check_fixes = if round.is_multiple_of(ROUNDS_PER_CHECK) {
@@ -259,6 +269,7 @@ impl Walk<'_> {
 
         self.await_delivery()?;
         self.await_empty_schedule()?;
+        // The outbox and parked tables must be readable, each key must end on its newest event, and no log may contain a payload.
         self.require_readable_rows()?;
         self.check_last_records()?;
         self.check_leaks()?;

@@ -3,9 +3,9 @@
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
 //! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
-//! configuration is deployed, and every event must be delivered or skipped. An *exposure* records that events may be
-//! read from a table or miss the slot, which exempts some from the checks of order or delivery. Without a table, it
-//! applies to all events.
+//! configuration is deployed, and every event must be delivered or skipped. Some guarantees hold only while a relay
+//! streams from its slot. An *exposure* records that a relay may instead read events from a table (`TableRead`), or that events may also
+//! miss the slot (`Gap`). The affected events can then be *exempt* from the check of order or of delivery.
 //!
 //! An event's *obligation* records what one relay has done to deliver it, and its *source* is its table, if it has one.
 //! `delays` has the recent faults that can explain a late record, and `totals` the counters of the final report.
@@ -45,7 +45,7 @@ pub fn reason_to_postpone(error: &str) -> Option<&'static str> {
     if error.contains(LOCK_TIMEOUT) {
         Some("a lock timeout")
     } else if error.contains(UNDEFINED_TABLE) && error.contains("FROM pgoutbox.") {
-        // An interrupted `drop` can remove the state tables of a relay that the walk keeps.
+        // If `pgoutbox drop` is interrupted, the walk keeps using the relay, although its state tables may already be gone.
         Some("a state table is missing")
     } else {
         None
@@ -134,7 +134,8 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// Fails if a query of the check for deleted rows fails. At a settle point, no fault excuses that.
+    /// Fails unless all outbox tables and the parked table can be read. A settle point calls this, so that the check for deleted rows
+    /// cannot stay postponed forever.
     pub fn require_readable_rows(&mut self) -> Result {
         for table in 0..self.tables.len() {
             self.events_in_table(table)?;
@@ -146,7 +147,7 @@ impl Walk<'_> {
     /// Returns the numbers of the events that have a row in the table, or in its schedule table.
     pub fn events_in_table(&self, table: usize) -> Result<BTreeSet<usize>> {
         let mut sql = format!("SELECT event_type FROM {}", self.tables[table].name);
-        // Only the first table has a schedule table, which `init` creates during step 0.
+        // Only the first table has a schedule table. It may not exist yet in step 0, which is the walk's setup.
         if table == 0 && self.has_schedule() && self.step > 0 {
             sql += &format!(" UNION ALL SELECT event_type FROM {SCHEDULE_TABLE}");
         }
@@ -215,12 +216,13 @@ impl Walk<'_> {
         }
         self.delays.remove_expired(began);
 
-        // Judging a suspect requires all its deliveries, also those to the other sink.
+        // A suspect is an event that seems to have been overtaken. It may have reached the other of the walk's two sinks in time, so
+        // read both sinks to their end before judging it.
         if !suspects.is_empty() {
             self.read_all_deliveries()?;
         }
         for Overtaking { overtaken: (relay, number), sink, by } in suspects {
-            // After a route moved, this may be a duplicate of a delivery to the other sink.
+            // If the other sink has the event too, the route has moved between the sinks, and this record may be just a duplicate.
             if self.events[number].obligations[&relay]
                 .delivered_to_sinks
                 .iter()
@@ -237,6 +239,7 @@ impl Walk<'_> {
 
     /// Validates a record and adds it to the ledger. Returns an [`Overtaking`] if it is out of order without an exemption.
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
+        // The test's routes add the headers `relay` and `process`, with the sending relay's index and its process's serial number.
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
         let number =
             Event::number_from_event_type(header("eventtype")).filter(|&n| n < self.events.len());
@@ -280,7 +283,7 @@ impl Walk<'_> {
             && event.obligations[&relay].is_dead_letter
             && header("pgoutbox-target").is_empty()
         {
-            // A dead letter has that header, so this record is the original event.
+            // The event must arrive as a dead letter, which has the header `pgoutbox-target`. This record is the original event instead.
             self.fail_if_any("rewound: a dead letter returned to its route", &[relay_and_event])?;
         }
 

@@ -21,7 +21,7 @@ const POSTGRESQL_CONF: &str = "listen_addresses = '127.0.0.1'\nunix_socket_direc
 wal_level = logical\nshared_buffers = 16MB\nfull_page_writes = off\njit = off\nmax_wal_senders = 40
 logical_decoding_work_mem = 64kB\nmax_replication_slots = 20\nmax_connections = 250\ndynamic_shared_memory_type = mmap\nlog_line_prefix = '%m %p %a '\n";
 
-/// The SQLSTATE `lock_not_available`.
+/// The SQLSTATE `lock_not_available`. The text of an [`SqlSession`]'s error includes its SQLSTATE.
 pub const LOCK_TIMEOUT: &str = "55P03";
 
 /// The SQLSTATE `deadlock_detected`.
@@ -145,8 +145,8 @@ impl Server {
         self.connect_with(r"-c lock_timeout=300 -c default_transaction_isolation=read\ committed")
     }
 
-    /// Connects with the database's isolation level. A relay may block the application for 1 s, and the rest of the lock
-    /// timeout allows for a busy machine.
+    /// Connects with the database's isolation level, and a lock timeout of 2.5 s. A relay's locks may block the application for 1 s, and
+    /// the other 1.5 s allow for a busy machine.
     pub fn connect_as_application(&self) -> Result<SqlSession> {
         self.connect_with("-c lock_timeout=2500")
     }
@@ -158,6 +158,7 @@ impl Server {
         Ok(SqlSession(client))
     }
 
+    /// Starts the server, waits until its PID file reports it as ready, and connects to it.
     pub fn start(&mut self) -> Result<SqlSession> {
         self.process = Some(self.cluster.launch(&["-p", &self.port.to_string()], &self.log));
         let pid_file = self.cluster.data().join("postmaster.pid");
@@ -214,7 +215,7 @@ impl Server {
 
     /// Runs `pg_upgrade` into `target`, which then replaces the server.
     pub fn upgrade_into(&mut self, target: Cluster) -> Result {
-        // PostgreSQL 15.20 sets a column option that 19rc1 refuses to restore.
+        // PostgreSQL 15.20 gives each column an option that 19rc1 refuses to restore, so clear `pg_attribute.attoptions` first.
         self.connect()?.execute(CLEAR_COLUMN_OPTIONS)?;
         self.stop(Signal::INT);
         target.upgrade_from(&self.cluster)?;

@@ -53,8 +53,8 @@ impl Walk<'_> {
 
     /// Requires `wait` to succeed and `audit` to list nothing. Returns false if the relay has no receipts.
     pub fn check_audit(&mut self, relay: usize) -> Result<bool> {
-        // The poller searches for rows with a NULL `xid` separately, and delivered ones may count as processed only after its
-        // next search. That follows after 10 s plus 100 times the duration of the last one.
+        // `wait` needs a long timeout for a polling relay. The poller finds rows with a NULL transaction ID by a separate search, and may
+        // count them as processed only after the next search. Between two searches, it pauses for 10 s plus 100 times a search's duration.
         let waited = self.run_command(relay, &["wait", "--timeout", "90s"], 2 * LONG_TIMEOUT_MS)?;
         // An earlier release has no receipts.
         if waited.text.contains("unrecognized subcommand") {
@@ -68,9 +68,11 @@ impl Walk<'_> {
             .into());
         }
 
-        // An upgraded relay stores receipts only after `init` and its next start. Nor does `init` enable them beside another
-        // publication of all tables.
-        if (self.options.old_binary.is_some() || self.scenario.database.all_tables)
+        // Receipts may be disabled in two cases. A relay that was upgraded stores them only after `init` and a restart. And `init` does
+        // not enable them if the database has another publication `FOR ALL TABLES`.
+        let may_lack_receipts =
+            self.options.old_binary.is_some() || self.scenario.database.all_tables;
+        if may_lack_receipts
             && self
                 .run_command(relay, &["audit"], LONG_TIMEOUT_MS)?
                 .text
@@ -80,6 +82,7 @@ impl Walk<'_> {
         }
 
         let audit = self.run_json_command(relay, &["audit", "--json"])?;
+        // A row is *unaccounted* if it is processed and needs a receipt, but has none.
         if audit["unaccounted"] != Value::Array(Vec::new()) {
             return Err(format!(
                 "false alarm: delivered rows are unaccounted for (r{relay})\n{audit}"
@@ -98,6 +101,7 @@ impl Walk<'_> {
             return Ok(false);
         }
 
+        // Assign the receipts to a relay named `hidden` during the trace, and then give them back.
         let update = "UPDATE pgoutbox.receipts SET relay";
         self.sql.execute(&format!("{update} = 'hidden' WHERE relay = 'r{relay}'"))?;
         let traced = self.trace_row(relay, number)?;
@@ -141,9 +145,11 @@ impl Walk<'_> {
             "dead_lettered" => obligation.is_dead_letter,
             _ => false,
         };
-        // An ID that is unique only per aggregate repeats within its table, and so does the serial ID of a deleted row.
-        let is_ambiguous = (!is_serial_row || traced["events"][0]["has_row"] == false)
-            && self.events.iter().filter(|it| it.id == id).count() > 1;
+        // Events can share an ID, because some IDs are unique only per aggregate, and serial IDs restart after a truncation. `trace` may
+        // then describe another event, so any answer is accepted, unless it was traced within its table and still has its row.
+        let may_be_another_event = !is_serial_row || traced["events"][0]["has_row"] == false;
+        let is_id_shared = self.events.iter().filter(|it| it.id == id).count() > 1;
+        let is_ambiguous = may_be_another_event && is_id_shared;
         let is_excusably_unknown = states == ["unknown"] && !must_have_receipt;
         if states.iter().any(matches_ledger) || is_excusably_unknown || is_ambiguous {
             self.totals.add(

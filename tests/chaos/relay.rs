@@ -1,8 +1,8 @@
 //! Starts, stops and queries the relay processes of a chaos walk, and runs pgoutbox commands for them.
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. An *exposure*
-//! records that events may be read from a table or miss the slot, which exempts some from the checks of order or
-//! delivery.
+//! records that a relay may read events from a table, or that events may miss its slot. The walk's checks then allow for the weaker
+//! guarantees of order and delivery that apply to those events.
 //!
 //! A [`Source`] of events is a table's index, or `None` for logical messages.
 
@@ -30,7 +30,7 @@ use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
 
-/// The limit for retry periods, backoffs and the interval between audits with [`Relay::has_short_waits`].
+/// The longest retry period, backoff and interval between audits of a relay for which [`Relay::has_short_waits`] is set.
 pub const SHORT_WAIT_MILLISECONDS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -84,7 +84,7 @@ pub struct Relay {
     pub exit_message: String,
     /// The keys that resends have listed as incomplete, and the faults that justify that.
     pub incomplete: IncompleteList,
-    /// The routes and tables at the latest check of `incomplete`, by which the next check detects changes.
+    /// The routes and tables as they were when `incomplete` was last checked. A change to them can justify a new incomplete key.
     pub resend_setup: ResendSetup,
 }
 
@@ -205,6 +205,7 @@ impl Walk<'_> {
         let binary = Binary { program, config: self.log_dir.join(format!("{name}.yaml")) };
         write_config_file(&binary, &config, port, self.processes_started);
 
+        // The launcher is a wrapper that kills the program when this thread ends.
         let mut command = binary.command_with_launcher(launcher(), args);
         command.env("PGPASSFILE", self.log_dir.join("pgpass"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.span_collector.url);
@@ -212,7 +213,8 @@ impl Walk<'_> {
         if self.relays[relay].has_short_waits && args[0] == "run" {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }
-        // Two of three processes keep resizing their Kafka producer pool, and every other one retires idle topics eagerly.
+        // Two test switches make rare code run often. Two in three processes resize their Kafka producer pool every 700 ms, and one in
+        // two retires idle topics eagerly.
         if !self.processes_started.is_multiple_of(3) {
             command.env("PGOUTBOX_RESIZE_MS", "700");
         }
@@ -252,6 +254,7 @@ impl Walk<'_> {
 
     /// Starts a command that connects to PostgreSQL directly, and over HTTP to the streaming instance of each shard.
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
+        // This is the first of `MAX_SHARDS` consecutive free ports. It is the base port for shards without a streaming instance.
         let unused_port = free_ports(MAX_SHARDS);
         let mut ports = Vec::new();
         let mut urls = Vec::new();
@@ -265,7 +268,8 @@ impl Walk<'_> {
         let urls = urls.join(",");
 
         let mut args = args.to_vec();
-        // Shards that did not start together have different ports in their files.
+        // A command derives each shard's address from the one base port in its configuration. Shards that did not start together have
+        // different base ports, so the commands that contact them need the list of URLs.
         if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
             args.extend(["--url", &urls]);
         }
@@ -317,6 +321,7 @@ impl Walk<'_> {
             self.log_detail(format!("r{relay} exited"));
         }
 
+        // An action may keep the relay down on purpose.
         if self.has_fault(|fault| matches!(fault, Fault::Down { relay: down } if *down == relay)) {
             return Ok(());
         }

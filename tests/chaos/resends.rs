@@ -75,9 +75,11 @@ impl Walk<'_> {
                 return Err("stalled: a resend does not end".into());
             }
             for relay in self.live_relays() {
+                // Act as an operator: restart missing instances, apply the printed fixes and retry parked events.
                 self.repair_relay(relay)?;
             }
             for relay in self.live_relays() {
+                // Without a selection of events, this command starts no resend, and only shows the progress of the current one.
                 let timeout_ms = 3000;
                 self.run_command(relay, &["resend", "--no-wait"], timeout_ms)?;
             }
@@ -115,21 +117,24 @@ impl Walk<'_> {
 
     /// Fails if a relay has listed a key or a table although nothing has disturbed the resend in that way.
     pub fn check_incomplete_lists(&mut self) -> Result {
-        // Earlier releases keep no such list, and can hand over a resend without a record of its progress.
+        // Skip the check if the walk also runs an earlier release (`old_binary`). That release keeps no such list, and can leave an
+        // unfinished resend to the current release without a record of its progress.
         if self.options.old_binary.is_some() {
             return Ok(());
         }
         for relay in self.live_relays() {
-            // A relay stores the list as JSON in the column `polled` of this extra row.
+            // A relay stores the list as JSON in an extra row of its state table. It reuses the column `polled` for that, in either mode.
             let sql =
                 format!("SELECT polled FROM pgoutbox.relay WHERE slot = 'r{relay}/keys/state'");
             let rows = self.sql.rows(&sql);
-            // The sample follows the query, so that it includes the reasons for all entries that were read.
+            // Record the disturbances after the query, so that they include the reason for every entry that the query has read.
             self.sample_disturbances(relay);
+            // If a lock timeout or a missing state table has failed the query, a later call checks this relay.
             let Some(rows) = self.postpone_if_unreadable("incomplete keys", rows)? else {
                 continue;
             };
 
+            // The result has at most one value.
             let json = rows.concat().concat();
             let stored: Vec<Value> =
                 if json.is_empty() { Vec::new() } else { serde_json::from_str(&json)? };
@@ -167,6 +172,7 @@ impl Walk<'_> {
             }
         }
 
+        // The description changes when the table is renamed, gets another shape, or is truncated or replaced.
         let describe = |table: &Table| {
             format!(
                 "{} {:?} {}",
@@ -192,6 +198,7 @@ impl Walk<'_> {
     fn disturbances_of_keys(&self, relay: usize) -> BTreeSet<Disturbance> {
         let mut disturbances = BTreeSet::new();
         for event in &self.events {
+            // The relay may reject these kinds because of their route, their size, a JSON Schema or an Avro schema version, respectively.
             if matches!(
                 event.kind,
                 Kind::Unrouted(_) | Kind::Oversized(_) | Kind::Invalid(_) | Kind::Versioned(_)

@@ -36,6 +36,7 @@ pub fn run() {
     a_broken_query_does_not_postpone_a_check();
 }
 
+/// Builds a record of the key `t0k1` that relay 0 has sent to sink 0. Events and processes are numbered in the order of their creation.
 fn arrival(event: usize, process: usize) -> Arrival {
     Arrival { relay: 0, sink: 0, key: "t0k1".to_owned(), event, process }
 }
@@ -112,6 +113,8 @@ fn a_sink_stall_excuses_only_a_request_that_was_retried() {
 
 fn a_fault_excuses_nothing_that_came_after_it() {
     let time = Instant::now();
+    // The fault ends when `events` events have been written and process 1 is the newest. Event numbers start at 0, so event 1 exists
+    // by then only with a count of 2.
     let ended_with_event_count = |events| {
         let mut delays = fault_with_deliveries_by(SINK_STALL, 1);
         delays.end(SINK_STALL, FaultEnd { time, events, last_process: 1 });
@@ -128,6 +131,7 @@ fn a_fault_excuses_nothing_that_came_after_it() {
         "the process started afterwards"
     );
 
+    // A fault excuses late records for `MAX_LATENESS` after its end, and no longer.
     let mut delays = ended_with_event_count(2);
     delays.remove_expired(time + MAX_LATENESS);
     assert_eq!(delays.record(&arrival(1, 1)), Some(SINK_STALL));
@@ -145,6 +149,7 @@ fn entry(key: Option<&str>, cause: &str) -> Entry {
     Entry { subject, cause: cause.to_owned(), asked_at: at_second(10) }
 }
 
+/// Returns an empty list for which `disturbance` was last in effect at `time`.
 fn disturbed_at(time: OffsetDateTime, disturbance: Disturbance) -> IncompleteList {
     let mut list = IncompleteList::default();
     list.record_disturbance(disturbance);
@@ -175,6 +180,7 @@ fn an_entry_needs_a_disturbance_during_its_resend() {
     assert!(list.update(vec![entry(None, "canceled")]).is_err(), "an earlier resend was canceled");
 
     let mut list = IncompleteList::default();
+    // A sampled disturbance counts as lasting until the next sample, so this one overlaps the resend that began at second 10.
     list.sample(BTreeSet::from([Disturbance::RouteChange]), at_second(9));
     list.sample(BTreeSet::new(), at_second(11));
     assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "it may have lasted until then");

@@ -76,7 +76,8 @@ impl Shape {
             seq: rng.random_bool(0.8) || polls_by_snapshot,
             mark,
             ids: if for_old_binary { IdKind::Uuid } else { ids },
-            // Only `created_at` keeps updated rows with a NULL `xid` from being sent again.
+            // The relay sends an updated row with a NULL `xid` again, unless the time column is named `created_at`. A table with such
+            // rows therefore always uses that name.
             time_column: if rng.random() && !nulls { "inserted_at" } else { "created_at" },
             nulls,
             layout: layouts[rng.random_range(0..layout_count)],
@@ -110,7 +111,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Returns the index of the table that has or had this name. It is the first number in all names that the walk gives.
+    /// Returns the index of the table that has or had this name. The index is the first number in a name, such as the 2 in
+    /// `public.outbox_2` or `tenant_2_17.outbox`.
     pub fn index_from_name(name: &str) -> Option<usize> {
         name.split(['_', '.']).find_map(|word| word.parse().ok())
     }
@@ -127,7 +129,8 @@ impl Table {
         let Self { name, shape, .. } = self;
         let id = if shape.ids == IdKind::Uuid { "uuid" } else { "bigint" };
         let time = shape.time_column;
-        // Retention may delete backdated rows as soon as they are processed. They precede the receipt horizon, and so need no receipt.
+        // Backdated rows are older than the test's retention period of one minute. They also precede the receipt horizon, and so need no
+        // receipt. Retention may therefore delete them as soon as they are processed.
         let age = if is_backdated { "10 min" } else { "0" };
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \

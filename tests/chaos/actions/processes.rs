@@ -4,7 +4,10 @@
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible.
 //!
-//! While a relay is down, a trial briefly runs under its name. Later checks fail if that makes the relay miss an event.
+//! Each action is one *step* of the walk. `keep_fault_active` records a fault, and undoes it a few steps later.
+//!
+//! While a relay is down, a trial briefly runs under its name. The trial must not consume the relay's events, or the walk's later
+//! checks report them as lost.
 
 use rand::Rng;
 use rustix::process::Signal;
@@ -77,7 +80,7 @@ pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.link_proxy(link).reset();
     if link != POSTGRES_LINK {
-        // Failed requests can justify that a running resend leaves keys incomplete.
+        // The reset can fail the requests of a running resend, so tell the walk's checks to accept the keys that it leaves incomplete.
         walk.record_resend_disturbance(&Disturbance::SinkFailure);
     }
     Ok(true)
@@ -87,9 +90,11 @@ pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
 pub fn stall(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.keep_fault_active(Fault::Stalled { link });
-    Ok(walk.link_proxy(link).freeze())
+    let is_newly_stalled = walk.link_proxy(link).freeze();
+    Ok(is_newly_stalled)
 }
 
+/// Terminates the server process of one random connection of any relay.
 pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {
     let rows =
         walk.sql.rows("SELECT pid FROM pg_stat_activity WHERE usename = 'relay' ORDER BY pid")?;
@@ -97,6 +102,7 @@ pub fn terminate_backend(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.execute_unless_locked(&format!("SELECT pg_terminate_backend({})", row[0]))
 }
 
+/// Shuts PostgreSQL down without a checkpoint, and starts it again.
 pub fn crash_postgres(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.server.stop(Signal::QUIT);
     // Forget the walk's open transactions, which the crash has ended.

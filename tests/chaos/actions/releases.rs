@@ -2,8 +2,7 @@
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
-//! some from the checks of order or delivery. Without a table, it applies to all events.
+//! delivered or skipped.
 
 use rand::Rng;
 
@@ -20,7 +19,8 @@ impl Walk<'_> {
         self.runs_old_binary = use_old;
         self.log_detail(if use_old { "old binary" } else { "new binary" });
         for relay in self.live_relays() {
-            // A relay that converts the other release's stored state may start a backfill.
+            // A relay that converts the other release's stored state may start a backfill, which cannot keep every event in order.
+            // Recording this *exposure* tells the walk's order check to allow for that.
             let all_tables = None;
             self.record_exposure(relay, all_tables, Exposure::TableRead);
             if self.rng.random_bool(0.7) {

@@ -1,11 +1,11 @@
 //! Defines chaos actions after which a relay could send an old event behind the newer ones of its key.
 //!
-//! Some of them *retire* the current keys, so that no later event hides that a key has ended on an old one.
+//! The walk checks that the last record of each key is the key's newest event. A further event would hide a violation, so some of the
+//! actions *retire* the current keys, which means that the walk writes no more events for them.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
-//! some from the checks of order or delivery. Without a table, it applies to all events.
+//! delivered or skipped.
 //!
 //! An event has an *obligation* per relay, which records how that relay must deliver it and has done so. A *disturbance*
 //! excuses a relay for listing keys as incomplete. `shape.seq` says whether a table has an order column.
@@ -26,6 +26,7 @@ const PAGE_EVENTS: usize = 8;
 
 /// Restarts a relay in the middle of a backfill whose events are also in the slot. The table needs a reliable order column.
 pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // The values of a sequence with a `CACHE` do not follow the insertion order.
     let table = walk.pick_table(|it| it.shape.seq && !it.has_cached_sequence);
     if table.is_none() || walk.relays[relay].polls {
         return Ok(false);
@@ -39,8 +40,11 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     for owner in ["relay", "postgres"] {
         walk.execute_unless_locked(&format!("ALTER PUBLICATION {publication} OWNER TO {owner}"))?;
     }
-    walk.record_exposure(relay, /* table */ None, Exposure::TableRead);
-    walk.write_to(table, Kind::Plain, 15 * PAGE_EVENTS)?;
+    // Tell the order check to allow for a backfill, which cannot keep every event in order.
+    let all_tables = None;
+    walk.record_exposure(relay, all_tables, Exposure::TableRead);
+    let event_count = 15 * PAGE_EVENTS;
+    walk.write_to(table, Kind::Plain, event_count)?;
     // Retire all keys that are in use.
     walk.retired_keys += KEYS_PER_SOURCE;
 
@@ -51,8 +55,9 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.start_missing_instances(relay)?;
     wait_up_to_seconds(20, || {
         walk.read_available_deliveries()?;
-        Ok(walk.pending_deliveries().iter().filter(|&&(owner, _)| owner == relay).count()
-            < 12 * PAGE_EVENTS)
+        let undelivered =
+            walk.pending_deliveries().iter().filter(|&&(owner, _)| owner == relay).count();
+        Ok(undelivered < event_count - 3 * PAGE_EVENTS)
     })?;
     walk.stop(relay);
     walk.link_proxy(sink).resume();
@@ -72,7 +77,8 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    // Deliver the earlier undeliverable events first, or they would become dead letters. Then deploy the new path.
+    // The first settle point delivers the poison events of earlier actions, which would otherwise become dead letters too.
+    // The second one deploys the route with the dead-letter path.
     walk.run_settle_point()?;
     walk.destinations[sink].route["dead_letter"] = serde_json::json!({"path": "/dead"});
     walk.run_settle_point()?;
@@ -105,6 +111,7 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Starts a resend of all events. Its rate makes it last about 3 s, so that the next actions interrupt it.
 pub fn resend_all(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // The rate is in events per second.
     let rate = (walk.events.len() / 3).max(10).to_string();
     walk.run_interruptible_command(relay, &["resend", "--all", "--no-wait", "--rate", &rate])
 }
@@ -142,10 +149,12 @@ pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.run_settle_point()?;
-    walk.write_to(table, Kind::Plain, 2 * PAGE_EVENTS)?;
+    let event_count = 2 * PAGE_EVENTS;
+    walk.write_to(table, Kind::Plain, event_count)?;
     let newest = walk.events.last().ok_or("no event")?;
     let number = newest.number;
     let key = newest.key.clone();
+    // Retire all keys that are in use, so that this event stays the newest of its key.
     walk.retired_keys += KEYS_PER_SOURCE;
     walk.await_delivery()?;
 

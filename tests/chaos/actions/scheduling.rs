@@ -34,8 +34,8 @@ impl Walk<'_> {
         self.options.old_binary.is_none()
     }
 
-    /// Drops the column `note` from the schedule table, because other actions change its type only in the outbox.
-    /// A lock timeout is retried.
+    /// Drops the column `note` from the schedule table, and retries after a lock timeout. `note` is a spare column of the outbox, whose
+    /// type other actions change. They leave the schedule table alone, so its copy of the column would no longer match.
     pub fn prepare_schedule(&mut self) -> Result {
         while self.has_schedule()
             && !self.execute_unless_locked(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP note"))?
@@ -47,6 +47,7 @@ impl Walk<'_> {
     /// Makes the events that have no due time yet due in 500 ms, for a settle point.
     pub fn make_scheduled_events_due(&mut self) -> Result {
         for number in std::mem::take(&mut self.scheduled) {
+            // Repeat the update if it runs into a lock timeout.
             while self.events[number].due.is_none() {
                 self.set_due_in_ms(number, 500)?;
             }
@@ -90,6 +91,7 @@ impl Walk<'_> {
 
         let previous_due = self.events[number].due.replace(due);
         if previous_due.is_none() {
+            // The event now counts as committed, which gives every relay the obligation to deliver it.
             self.record_commit(&[number]);
         }
         Ok(())
@@ -101,7 +103,7 @@ impl Walk<'_> {
         let sql =
             format!("{statement} WHERE aggregate_id = '{}' RETURNING 1", self.events[number].key);
         let is_changed = match self.sql.rows(&sql) {
-            // The harness's lock timeout is shorter than a move may take.
+            // A relay locks the row while it moves it, which can take longer than the lock timeout of the walk's SQL session.
             Err(error) if error.to_string().contains(crate::postgres::LOCK_TIMEOUT) => {
                 return Ok(false);
             }
@@ -110,8 +112,10 @@ impl Walk<'_> {
 
         let entry = format!("{statement}: {is_changed} {}", self.step_and_time());
         self.events[number].history.push(entry);
-        if !is_changed && self.events[number].due.is_none_or(|due| OffsetDateTime::now_utc() < due)
-        {
+        let is_not_due_yet =
+            self.events[number].due.is_none_or(|due| OffsetDateTime::now_utc() < due);
+        if !is_changed && is_not_due_yet {
+            // `fail_if_any` fails for any nonempty list of (relay, event) pairs, and adds the events' histories to the error.
             self.fail_if_any(
                 "early: a row left the schedule before its time",
                 &[(REPORTED_RELAY, number)],
@@ -132,6 +136,7 @@ pub fn schedule(walk: &mut Walk, _: usize) -> Result<bool> {
     for _ in 0..6 {
         walk.append(&mut batch, first_table, Kind::Scheduled);
     }
+    // The batch is empty if a fault has made the table unavailable. `run_as_application` returns false after a lock timeout.
     if batch.events.is_empty() || !walk.run_as_application(&batch.sql)? {
         return Ok(false);
     }
@@ -158,6 +163,7 @@ pub fn cancel(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.set_due_in_ms(number, 0)?;
     pause_ms(walk.rng.random_range(0..200));
     let is_cancelled = walk.change_scheduled(number, &format!("DELETE FROM {SCHEDULE_TABLE}"))?;
+    // Count the outcome for the test's final report.
     walk.totals.add("cancellations", if is_cancelled { "in time" } else { "too late" }, 1);
 
     if is_cancelled {

@@ -38,13 +38,15 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     let earlier = walk.rng.random_range(1..walk.schema_versions);
     walk.log_detail(format!("versions {newest} and {earlier}"));
     let events_per_kind = 2;
+    // A `Versioned` event matches only the given version of the schema. A `Plain` event takes a route without a schema.
     for kind in [Kind::Versioned(newest), Kind::Versioned(earlier), Kind::Plain] {
         walk.write_to(table, kind, events_per_kind)?;
     }
     Ok(true)
 }
 
-/// Runs [`evolve`] while the registry is down. The longer outage exceeds the time for which events wait for a schema.
+/// Runs [`evolve`] while the registry is down, and sometimes kills or freezes the relay too. The outage lasts either 0.5 s or 6 s.
+/// An event waits at most 5 s for the registry to answer, so the longer outage exceeds that limit.
 pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.schema_registry.set_down(true);
     let has_written = evolve(walk, relay)?;
@@ -55,7 +57,7 @@ pub fn registry_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
             1 => _ = processes::freeze(walk, relay)?,
             _ => {}
         }
-        // This ends the faults that are due, and restarts any killed instance.
+        // While the registry is still down, restart missing instances, and undo the earlier faults whose time is up.
         walk.let_relays_work()?;
     }
     walk.schema_registry.set_down(false);

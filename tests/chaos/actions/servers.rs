@@ -1,7 +1,7 @@
 //! Defines chaos actions that drop replication slots or replace the PostgreSQL server.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! possible. `Walk::write` commits a few random events. `execute_unless_locked` runs SQL, and returns false if a lock prevented it.
 
 use rand::Rng;
 
@@ -26,7 +26,8 @@ impl Walk<'_> {
         self.execute_unless_locked(&sql).unwrap_or(false)
     }
 
-    /// Replaces the server, which loses all slots, and recreates some of them. The relays keep running, but are cut off until then.
+    /// Calls `replace` to replace the server, which loses all slots, and then recreates some of the slots. The relays keep running, but
+    /// cannot reach PostgreSQL until that is done. Always returns true, which the caller uses as its action's result.
     fn replace_server(&mut self, replace: impl FnOnce(&mut Server) -> Result) -> Result<bool> {
         let previous_slots = self.sql.rows("SELECT slot_name FROM pg_replication_slots")?.concat();
         // Stop all traffic between the relays and the server, and close their connections.
@@ -96,10 +97,12 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.create_standby()?;
-    // Later actions may change the events in `scheduled`. Remove those that become due during the walk, because the old
-    // primary may move a row to the outbox that the standby still has as pending.
+    // `scheduled` lists the events in the schedule table that later actions may reschedule or cancel. Keep only those without a due time.
+    // The old primary may still deliver one of the others. Its row would remain in the standby's schedule table, where an action could
+    // then cancel an event that was already delivered.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
 
+    // The standby receives no further WAL, so the failover loses every event that is written from here on.
     let replicated_events = walk.events.len();
     for _ in 0..walk.rng.random_range(0..8) {
         walk.write()?;
@@ -121,7 +124,8 @@ pub fn restore(walk: &mut Walk, _: usize) -> Result<bool> {
         Cluster::initdb(version)?
     } else {
         walk.log_detail("into a cluster with the template's system identifier");
-        // A template is the empty cluster of one version, of which the walk's first server was a copy too.
+        // The test keeps one empty cluster per version as a template. The walk's first server is also a copy of a template, and all
+        // copies share their template's system identifier.
         walk.templates.copy(version)?
     };
     walk.replace_server(|server| server.restore_into(target))

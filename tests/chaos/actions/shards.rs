@@ -1,10 +1,10 @@
-//! Defines the chaos action that changes a relay's number of shards. It exempts no event from delivery or order.
+//! Defines the chaos action that changes a relay's number of shards. All events must still arrive, and in order.
 //!
 //! The *switch* is the moment at which `pgoutbox reshard` hands the outbox over to the new set. A reshard is cancelled
 //! by running the command again with the original count.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! possible. `Walk::write` commits a few random events, and `Walk::totals` has the counters of the test's final report.
 
 use rand::Rng;
 use tokio::time::Instant;
@@ -31,10 +31,13 @@ impl Walk<'_> {
         self.start_command(relay, &["reshard", "--to", &to.to_string()])
     }
 
-    /// Adopts the shard count that a halted relay reports. A cancellation may come after the switch, and
-    /// is then a second reshard, which needs the new set to run.
+    /// If the relay has halted because a set of another size owns the outbox, makes the walk start that many shards from now on.
+    ///
+    /// This matters for a cancellation that comes after the switch. The command then has to reshard back from the new set, and can
+    /// finish only while that set is running.
     fn adopt_reported_shard_count(&mut self, relay: usize) {
         let text = self.reported_problems(relay);
+        // In the halted relay's message, the number of shards follows these words.
         let Some((_, rest)) = text.split_once("is relayed by ") else { return };
         let count = rest.split(' ').next();
         if let Some(Ok(count)) = count.map(str::parse) {
@@ -42,7 +45,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Repeats `reshard`, whose running process is `command`, until it succeeds. Each round also repairs the relay.
+    /// Repeats `reshard`, whose running process is `command`, until it succeeds. Each round of waiting also acts as an operator: it
+    /// restarts missing instances, applies the fixes that the relay prints, and retries parked events.
     fn await_reshard(&mut self, relay: usize, to: u16, mut command: Instance) -> Result {
         let started = Instant::now();
         let mut round = 0;
@@ -55,6 +59,7 @@ impl Walk<'_> {
                 kill(self, relay)?;
             }
 
+            // Wait a little longer in each round.
             let wait_ms = 500 + 200 * round;
             let has_exited = command.process.wait_for_exit(wait_ms).is_some();
             let is_stuck = started.elapsed() > self.options.timeout;
@@ -82,9 +87,10 @@ impl Walk<'_> {
         self.write()?;
         let instances = &mut self.relays[relay].instances;
         instances.extract_if(.., |it| it.shard.count != to).for_each(Instance::terminate);
+        // Forget the last output of any instance that has exited, so that the walk does not apply an outdated fix from it.
         self.relays[relay].exit_message.clear();
 
-        // The old set must have left no slot behind.
+        // The old set must have left no slot behind. The names of all of a relay's slots begin with `r<index>`.
         let sql =
             format!("SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^r{relay}'");
         let mut leaked = self.sql.rows(&sql)?.concat();
@@ -105,13 +111,15 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
 
     let mut command = walk.start_reshard(relay, to)?;
     for _ in 0..2 {
-        command.process.wait_for_exit(walk.rng.random_range(10..300));
+        let wait_ms = walk.rng.random_range(10..300);
+        command.process.wait_for_exit(wait_ms);
         walk.write()?;
     }
 
     if walk.rng.random_bool(0.35) {
         walk.log_detail("start the new set early");
         walk.totals.add("reshards", "new set started early", 1);
+        // `start_missing_instances` starts the set of size `shards`. Restore that field afterwards, because the old set is still in charge.
         walk.relays[relay].shards = to;
         walk.start_missing_instances(relay)?;
         walk.relays[relay].shards = from;
@@ -122,6 +130,7 @@ pub fn reshard(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.await_or_kill_command(command, "reshard", NO_WAIT_MS)?;
         walk.write()?;
         if walk.rng.random_bool(0.3) {
+            // Run `pgoutbox clean` while the reshard is unfinished.
             clean(walk, relay)?;
         }
         if walk.rng.random_bool(0.3) {

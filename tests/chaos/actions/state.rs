@@ -2,7 +2,7 @@
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. Each *generation* of the configuration can deliver the events that the previous one could not.
+//! delivered or skipped. `Walk::write` commits a few random events, and an event's *number* is its index among all events of the walk.
 //! `execute_unless_locked` runs SQL, and returns false if a lock timeout or a deadlock prevented it.
 
 use rand::Rng;
@@ -13,8 +13,8 @@ use crate::ledger::Kind;
 use crate::relay::SHORT_WAIT_MILLISECONDS;
 use crate::walk::Walk;
 
-/// Cancels the relays' statements that wait for a table lock, and closes their idle store connections. Both would
-/// happen anyway, after a timeout and after 5 s, but the walk need not wait for that.
+/// Cancels the relays' statements that wait for a table lock, and closes the idle connections of their stores, whose application name
+/// ends in `parking`. This only saves time: the statements would time out, and a relay closes such a connection itself after 5 s.
 const FORCE_TIMEOUTS_SQL: &str = "\
 SELECT CASE WHEN wait_event_type = 'Lock' THEN pg_cancel_backend(pid) ELSE pg_terminate_backend(pid) END
 FROM pg_stat_activity
@@ -31,8 +31,8 @@ pub fn fill_connections(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Changes the relays' password on the server, and only later in their password file.
 pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // PgBouncer is configured without a password, so a relay that connects through it could not log in. Only the relays that
-    // have never used WAL mode do so.
+    // If the walk has a PgBouncer, the relays that have never used WAL mode connect through it. It is configured without a password, so
+    // those relays could not log in after the rotation.
     if walk.pooler.is_some() && walk.relays.iter().any(|it| !it.dropped && it.has_only_polled) {
         return Ok(false);
     }
@@ -84,8 +84,12 @@ pub fn revoke_state(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 impl Walk<'_> {
-    /// Runs `fault` from a settle point. Afterwards the audit must list no delivered row, an earlier row must not have
-    /// become exempt from the audit, and most of the table must not have been redelivered.
+    /// Reaches a settle point and then calls `fault`, which injects a fault, ends it, and returns whether it was possible.
+    /// Returns that result, after these checks:
+    ///
+    /// - The audit reports no row as lacking its receipt.
+    /// - A row that needed a receipt before the fault has not become exempt from the audit.
+    /// - No relay has redelivered most of the rows of a randomly chosen table.
     fn with_state_fault(
         &mut self,
         relay: usize,
@@ -105,7 +109,7 @@ impl Walk<'_> {
             Some(&number) if self.needs_receipt(relay, number)? => Some(number),
             _ => None,
         };
-        // With short waits, the relay exhausts its retries while the fault lasts.
+        // This setting limits the retry period of new instances to `SHORT_WAIT_MILLISECONDS`, so that they give up during the fault.
         self.relays[relay].has_short_waits = outlasts_retries;
         self.start_missing_instances(relay)?;
         self.await_delivery()?;
@@ -131,8 +135,8 @@ impl Walk<'_> {
     }
 }
 
-/// Writes events while a fault lasts for 2.5 times the relay's shortened retry period. The last rounds write nothing,
-/// so that no later event prompts the relay to record what it has failed to store.
+/// Writes events while a fault lasts. Each of the ten rounds takes a quarter of the relay's shortened retry period, so the fault lasts
+/// 2.5 such periods. The last four rounds write nothing, because the relay must record its failed writes even if no further event arrives.
 fn write_during_fault(walk: &mut Walk) -> Result {
     for round in 0..10 {
         walk.sql.execute(FORCE_TIMEOUTS_SQL)?;
@@ -140,7 +144,8 @@ fn write_during_fault(walk: &mut Walk) -> Result {
             walk.write()?;
         }
         if round == 3 && walk.rng.random_bool(0.3) {
-            // An event without a route makes the relay write to the parked table too.
+            // Write an event that has no route in the current version (`generation`) of the configuration. The relay must park it, and so
+            // has to write to the parked table too.
             let first_table = Some(0);
             let event_count = 1;
             walk.write_to(first_table, Kind::Unrouted(walk.generation), event_count)?;
@@ -150,8 +155,8 @@ fn write_during_fault(walk: &mut Walk) -> Result {
     Ok(())
 }
 
-/// Sometimes kills the relay, unless `pgoutbox.relay` is among the `unwritable` tables. In that case only the process
-/// knows which receipts it has discarded.
+/// Sometimes kills the relay, unless `pgoutbox.relay` is among the `unwritable` tables. A relay records in that table which receipts
+/// it has failed to store. If it cannot, a kill would lose that information, and the audit would rightly report those rows.
 fn kill_sometimes(walk: &mut Walk, relay: usize, unwritable: &str) {
     if walk.rng.random_bool(0.3) && !unwritable.contains("pgoutbox.relay") {
         walk.log_detail("kill all instances");

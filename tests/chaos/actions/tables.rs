@@ -5,9 +5,11 @@
 //! steps later.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. An *exposure* records that events may be read from a table or miss the slot, which exempts some from the
-//! checks of order or delivery. Without a table, it applies to all events. A *tenant* is a table that matches the
-//! pattern `tenant_*.outbox`.
+//! possible. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//!
+//! Some guarantees hold only while a relay streams from its slot. `record_exposure` tells the walk's checks how a relay departs from
+//! that, for one table or for all (`None`). With the *exposure* `TableRead`, the relay may backfill. With `Gap`, the events also miss
+//! the slot, and with `ChildGap` those of one inheritance child do.
 
 use rand::Rng;
 
@@ -114,8 +116,10 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Publishes `name`, which is the new tenant `table` or a new child of it, before its first rows, after them, or
-    /// not at all. `gap` is the exposure of a relay whose publication misses rows.
+    /// Writes the first rows of a new table, and adds it to the relays' publications before them, after them, or not at all.
+    ///
+    /// `name` is either the tenant with the index `table`, or a new inheritance child of that table. `gap` is the exposure to record for
+    /// each relay whose publication misses rows. Always returns true, which the caller uses as its action's result.
     pub fn publish_at_random_time(
         &mut self,
         table: usize,
@@ -125,6 +129,7 @@ impl Walk<'_> {
         let is_late = self.rng.random();
         let mut relays_with_table_list = Vec::new();
         for relay in self.live_relays() {
+            // A publication has the name of its slot. It needs no change if it is `FOR ALL TABLES`.
             let sql = format!(
                 "SELECT 1 FROM pg_publication WHERE pubname = '{}' AND puballtables",
                 self.slots(relay)[0]
@@ -142,7 +147,8 @@ impl Walk<'_> {
         }
 
         for relay in relays_with_table_list {
-            // Only `init` knows a shard's row filter. If it does not run now, it runs when the relay prints it as a fix.
+            // A shard's publication needs a row filter, so the table must be added by `pgoutbox init`. If the walk does not run that
+            // command here, it does so later, when the relay prints the command as a fix.
             if self.relays[relay].shards > 1 {
                 let is_early = !is_late && !self.relays[relay].polls;
                 let timeout_ms = 3000;
@@ -173,13 +179,15 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.tables.len() == MAX_TABLES {
         return Ok(false);
     }
-    // A relay that is leaving polling mode still reads its tables. Like one that polls, it has a gap for all sources.
-    let polled = walk
+    // The new table must be pollable if a relay polls, or has not finished leaving polling mode. In both cases, that relay has the
+    // exposure `Gap` for all tables.
+    let all_tables = None;
+    let must_be_pollable = walk
         .relays
         .iter()
-        .any(|relay| !relay.dropped && relay.exposure(None) == Some(Exposure::Gap));
+        .any(|relay| !relay.dropped && relay.exposure(all_tables) == Some(Exposure::Gap));
     // A walk that also runs an earlier release (`old_binary`) avoids the shapes on which that release loses events.
-    let shape = Shape::random(&mut walk.rng, polled, walk.options.old_binary.is_some());
+    let shape = Shape::random(&mut walk.rng, must_be_pollable, walk.options.old_binary.is_some());
     let is_tenant = false;
     let table = walk.create_table(is_tenant, shape)?;
     walk.write_existing_rows(table)?;
@@ -237,6 +245,7 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
 
     walk.tables[table].name = name;
     walk.tables[table].events_before_rename = walk.events.len();
+    // A renamed tenant still matches its pattern. The relays ignore any other renamed table until they get the new configuration.
     let is_tenant = walk.tables[table].is_tenant();
     for relay in walk.live_relays() {
         walk.record_exposure(
@@ -260,6 +269,7 @@ pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(renamed)
 }
 
+/// Alters or vacuums a table in a way that leaves its events unchanged. `note` is a spare column that exists for this purpose.
 pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let name = &walk.tables[table].name;
@@ -326,7 +336,9 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
         0 => ("OWNER TO relay".into(), "OWNER TO postgres".into(), None, Exposure::TableRead),
         1 => ("SET (publish = '')".into(), "SET (publish = 'insert')".into(), None, Exposure::Gap),
         _ => {
-            let repair = format!("ADD TABLE {name}{}", filter.concat().concat());
+            // The query has returned at most one value, which is empty for a table without a row filter.
+            let where_clause = filter.concat().concat();
+            let repair = format!("ADD TABLE {name}{where_clause}");
             (format!("DROP TABLE {name}"), repair, Some(table), Exposure::Gap)
         }
     };
@@ -341,8 +353,10 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.record_exposure(relay, affected_table, exposure);
     walk.write_to(Some(table), Kind::Plain, 2)?;
 
-    // An immediate repair falls between two of the relay's checks.
-    if walk.rng.random() || !walk.execute_unless_locked(&repair).unwrap_or(false) {
+    // Half of the time, undo the change at once, so that the relay's periodic check of the publication is unlikely to see it in effect.
+    let postpones_repair: bool = walk.rng.random();
+    let is_repaired = !postpones_repair && walk.execute_unless_locked(&repair).unwrap_or(false);
+    if !is_repaired {
         walk.keep_fault_active(Fault::Publication { repair });
     }
     walk.write_to(Some(table), Kind::Plain, 2)?;

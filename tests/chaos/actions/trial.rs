@@ -16,7 +16,7 @@ const TRIAL_MILLISECONDS: u64 = 1200;
 /// Lets a trial print the relay's events for a moment. The walk's later checks report any event that the relay then misses.
 pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     let name = format!("r{relay}");
-    // Under a name that has no state, the trial would create a relay of its own.
+    // A relay stores its state in the row `<slot>/state`. Skip the trial if there is none, because it would then set up a new relay.
     let state_query = format!("SELECT 1 FROM pgoutbox.relay WHERE slot = '{name}/state'");
     // The trial is also left out if the walk uses an earlier release (`old_binary`) to test upgrades.
     if walk.options.old_binary.is_some()
@@ -45,7 +45,7 @@ pub fn run_trial_under_relay_name(walk: &mut Walk, relay: usize) -> Result {
     if text.contains("panicked at") {
         return Err(format!("panic: {text}").into());
     }
-    // The trial's startup summary has a line with this label.
+    // A trial that starts to read prints a summary with the label `reading`. Either outcome is valid, and is only counted for the report.
     let result = if text.contains("reading  ") { "read" } else { "did not read" };
     walk.log_detail(format!("a trial {result}"));
     walk.totals.add("commands", format!("trial {result}"), 1);

@@ -48,7 +48,8 @@ pub fn rollback(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(written)
 }
 
-/// Reads the outbox and then writes to it, in one transaction. Under SERIALIZABLE, that conflicts with a serializable relay.
+/// Reads the outbox and then writes to it, in one transaction. If the database's default isolation level is SERIALIZABLE, a relay that
+/// wrongly inherits that level can cause a serialization failure here, which fails the walk.
 pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let read = format!("BEGIN; SELECT count(*) FROM {}", walk.tables[table].name);
@@ -61,6 +62,7 @@ pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.append(&mut batch, Some(table), Kind::Plain);
     let committed = walk.run_as_application(&format!("{} COMMIT", batch.sql))?;
     if committed {
+        // From now on, the walk's checks require the event to be delivered.
         walk.record_commit(&batch.events);
     }
     Ok(committed)
@@ -72,7 +74,7 @@ fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
     let recent = Vec::from_iter(walk.events_in_table(table).ok()?.into_iter().rev().take(8));
     let first = walk.pick(&recent)?;
     let second = walk.pick(&recent)?;
-    // An event's type ends with its number.
+    // The walk numbers its events in the order in which it writes them, and gives each the type `<prefix>-<number>`.
     Some((walk.tables[table].name.clone(), format!("event_type ~ '-({first}|{second})$'")))
 }
 
