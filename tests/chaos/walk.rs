@@ -3,8 +3,7 @@
 //!
 //! A *walk* is one seeded run of random actions. The *ledger* is the walk's own list of the events that it has written.
 //! At a *settle point*, all faults end, the current configuration is deployed, and every event must be delivered or
-//! skipped. Each *generation* of the configuration can deliver the events that the previous one could not. A *tenant*
-//! is a table that matches the pattern `tenant_*.outbox`.
+//! skipped. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 //!
 //! The *old binary* is the earlier release that `CHAOS_OLD_BIN` names, if any. A *source* of events is a table or the
 //! logical messages.
@@ -72,19 +71,22 @@ pub struct Walk<'a> {
     pub tables: Vec<Table>,
     /// The ledger.
     pub events: Vec<Event>,
-    /// The numbers of the scheduled events that actions may still change.
+    /// The ledger indexes, or *numbers*, of the scheduled events that actions may still reschedule or cancel.
     pub scheduled: Vec<usize>,
     /// The highest event number that has been delivered, by relay, sink and key.
     pub newest_delivered: BTreeMap<KeyAtSink, usize>,
-    /// The last record of each key that has had one since the previous check of last records.
+    /// The record that each sink has received last for each relay and key. A settle point checks that it is the key's newest event, and
+    /// then clears this map.
     pub last_records: BTreeMap<KeyAtSink, LastRecord>,
     /// The recent faults that can explain a late record.
     pub delays: Delays,
-    /// How many keys of each source get no more events. A later event would hide that a key has ended on an old one.
+    /// How many keys of each source get no more events. Keys are retired because a further event would hide that a relay has wrongly
+    /// sent an old event as a key's last record.
     pub retired_keys: usize,
     /// The active faults, each with the step that ends it.
     pub faults: Vec<(u64, Fault)>,
-    /// The generation of the configuration. Each one routes another event type and has a higher `max_event_size`.
+    /// The version of the relays' configuration. The walk writes some events that have no route, are too large or violate a schema.
+    /// Incrementing the generation relaxes the settings enough to deliver those events.
     pub generation: usize,
     pub schema_registry: MockRegistry,
     pub span_collector: MockCollector,
@@ -123,18 +125,20 @@ impl<'a> Walk<'a> {
         logs: PathBuf,
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
-        // Any four consecutive seeds cover every sink, and eight do so in both modes. Old builds have only two sinks.
+        // Any four consecutive seeds cover every kind of sink, and eight do so both with polling and with WAL streaming.
+        // The old binary supports only Kafka and RabbitMQ.
         let sink_kinds = if options.old_binary.is_some() { 2 } else { 4 };
         let broker = |n: u64| {
             [Broker::Kafka, Broker::RabbitMq, Broker::Http, Broker::Nats][(n % sink_kinds) as usize]
         };
         let scenario = Scenario {
-            // The mode alternates, and the pattern shifts by one after each cycle through the sinks.
+            // The mode alternates with the seed. Adding the number of full cycles through the sinks gives each sink the other mode in
+            // the next cycle.
             polls: (seed + seed / sink_kinds) & 1 == 0,
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
-            // Every third seed is recoverable, which rules out logical messages.
+            // Every third seed is recoverable. That rules out logical messages, which cannot be read from a table after a slot is lost.
             messages: rng.random_bool(0.5) && !seed.is_multiple_of(3),
             is_recoverable: seed.is_multiple_of(3),
             retention: rng.random_bool(0.3),
@@ -166,6 +170,7 @@ impl<'a> Walk<'a> {
             retired_keys: 0,
             faults: Vec::new(),
             generation: 0,
+            // This registers version 1, and returns its number.
             schema_versions: schemas::register_version(&registry, 1),
             schema_registry: registry,
             span_collector: RUNTIME.block_on(MockCollector::start()),
@@ -204,7 +209,8 @@ impl<'a> Walk<'a> {
             if !is_performed {
                 // A relay that is down can make every enabled action impossible, so sometimes end all faults.
                 if self.rng.random_bool(0.05) {
-                    self.end_faults_due_by(u64::MAX)?;
+                    let last_possible_step = u64::MAX;
+                    self.end_faults_due_by(last_possible_step)?;
                     self.let_relays_work()?;
                 }
                 continue;
@@ -247,7 +253,7 @@ impl<'a> Walk<'a> {
         let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
         self.add_relay(polls, first_sink, sends_existing)?;
-        // This adapts the table of scheduled events, if there is one, to the actions that alter the outbox.
+        // Actions change the type of a spare outbox column. This drops that column from the schedule table, where it would not match.
         self.prepare_schedule()?;
         self.await_streaming();
         Ok(())
@@ -269,10 +275,11 @@ impl<'a> Walk<'a> {
         self.log_step(&format!("{} r{index} ({mode})", action.name));
         let log_len_with_heading = self.step_log.len();
 
-        // Write just before the fault, so that events are in flight.
+        // Commit a few events just before the action, so that events are in flight.
         self.write()?;
         if !(action.run)(self, index)? {
             self.step -= 1;
+            // Remove the step's heading, unless the action has logged something after it.
             if self.step_log.len() == log_len_with_heading {
                 self.step_log.truncate(log_len_before);
             } else {

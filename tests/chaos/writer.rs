@@ -42,8 +42,10 @@ impl Walk<'_> {
 
     /// Adds an event to the batch and the ledger, unless its table is unavailable or an open transaction holds its key.
     pub fn append(&mut self, batch: &mut Batch, source: Source, kind: Kind) {
+        // The key `t0k3` is key 3 of table 0, and `mk3` is key 3 of the logical messages.
         let prefix = source.map_or("m".to_owned(), |table| format!("t{table}"));
-        // The lowest key numbers are retired, and get no more events. A scheduled event has a key of its own.
+        // The walk moves on to new keys over time, so the first `retired_keys` numbers get no more events.
+        // A scheduled event has a key of its own.
         let key_number = self.retired_keys + self.rng.random_range(0..KEYS_PER_SOURCE);
         let key = format!("{prefix}k{key_number}");
         let key =
@@ -57,7 +59,7 @@ impl Walk<'_> {
         let table = source.map(|table| &self.tables[table]);
         let has_composite_ids = table.is_some_and(|table| table.shape.ids == IdKind::Composite);
         let id = if has_composite_ids {
-            // Such an ID is unique only within its aggregate.
+            // The primary key is `(aggregate_id, id)`, so each aggregate counts its IDs from 0.
             self.events.iter().filter(|event| event.key == key).count().to_string()
         } else if let Some(table) = table.filter(|table| table.shape.ids == IdKind::Serial) {
             // Serial IDs start at 1 when the table is created or truncated.
@@ -70,6 +72,7 @@ impl Walk<'_> {
         };
         let kind = match kind {
             _ if table.is_none() => Kind::Message,
+            // A column of the primary key cannot be NULL.
             Kind::NullKey if has_composite_ids => Kind::Plain,
             kind => kind,
         };
@@ -103,6 +106,7 @@ impl Walk<'_> {
                 "event_type": event_type, "payload": payload});
             return format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}');");
         };
+        // The event is scheduled for after the end of the walk, until an action gives it an earlier time.
         if event.kind == Kind::Scheduled {
             return format!(
                 "INSERT INTO {SCHEDULE_TABLE} (id, aggregate_id, event_type, payload, part, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', 0, now() + '1 day');"
@@ -191,7 +195,8 @@ impl Walk<'_> {
             event.history.push(format!("committed {now}"));
             for &relay in &relays {
                 event.obligations.insert(relay, Obligation::default());
-                // A source that is not streamed normally, as during a gap, has an *exposure*, which exempts its events from some checks.
+                // An *exposure* means that the relay may read this source's events from the table, or that they miss its slot. Order and
+                // delivery are then not guaranteed for every event, so the checks must know about it.
                 if let Some(exposure) = self.relays[relay].exposure(event.source) {
                     event.grant_exemptions(relay, exposure);
                 }
@@ -200,8 +205,10 @@ impl Walk<'_> {
     }
 }
 
-/// Returns the SQL for the timestamp of the event's Kafka record, where NULL stands for the commit time. An old timestamp
-/// makes the broker expire the idempotent producer's state, because `dev/chaos` sets the expiry to two hours.
+/// Returns the SQL for the timestamp of the event's Kafka record, where NULL stands for the commit time.
+///
+/// The test's broker forgets an idempotent producer whose last record has a timestamp more than two hours ago. The old timestamps
+/// provoke that, to test that the relay loses no records when it happens.
 fn record_time_sql(event: &Event) -> &'static str {
     let phase = event.number / EVENTS_PER_TIMESTAMP_PHASE;
     if phase.is_multiple_of(2) { "now() - interval '3 hours'" } else { "NULL" }

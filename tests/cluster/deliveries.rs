@@ -51,7 +51,7 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Creates a destination for the stdout sink. Its consumer follows `path`, to which both relays append their output.
+    /// Creates a destination for the stdout sink. Its consumer follows `path`, to which all relay instances append their output.
     pub fn stdout(path: &Path) -> Result<Self> {
         File::create(path)?;
         let mut file = BufReader::new(File::open(path)?);
@@ -70,6 +70,7 @@ impl Destination {
             }
         });
         let sink = json!({"stdout": {}});
+        // `out` is the name that the relays' configuration gives every destination's sink.
         let route = json!({"sink": "out"});
         Ok(Self { name: "stdout", sink, route, deliveries, new_consumer: None, consumer })
     }

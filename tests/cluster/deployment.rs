@@ -85,7 +85,7 @@ impl<'a> Deployment<'a> {
 
     /// Expects new events to arrive within `seconds`. `when` describes the situation in the failure message.
     pub fn expect_delivery(&self, when: &str, seconds: u64) {
-        // This event is far enough ahead that every key has a new event before it.
+        // The writer cycles through `KEY_COUNT` keys and rolls some events back. After two cycles, every key has a new committed event.
         let from = next_event_number() + 2 * KEY_COUNT;
         let what = format!("a delivery {when}");
         expect_within(&what, seconds, || self.destination.deliveries.first_arrival_from(from));
@@ -104,11 +104,13 @@ impl<'a> Deployment<'a> {
         });
     }
 
-    /// Compares the events since the last comparison with the table. Returns the number of delivered events without a row.
+    /// Compares the deliveries since the last comparison with the table, and records a failure for missing, reordered or rolled-back
+    /// events. Returns how many delivered events have no row, which can happen when a failover loses their transactions.
     pub fn compare_deliveries(&mut self) -> Result<usize> {
         let range = self.first_event..next_event_number();
         self.first_event = range.end;
-        // With one writer, every transaction in the range has ended once a later one is visible.
+        // Read the numbers of the committed events in the range, which are their payloads. There is only one writer, so every
+        // transaction in the range has ended once a later event is visible.
         let rows = wait_until("a commit", 60, || {
             let query = format!("SELECT payload FROM outbox WHERE payload::int >= {}", range.start);
             let rows = sql::column(self.cluster.primary().port, &query)?;
@@ -127,7 +129,7 @@ impl<'a> Deployment<'a> {
         let is_complete =
             |destination: &Destination| ensure_no_events("missing", &compare(destination).missing);
         let mut result = wait_until("every committed event", 60, || is_complete(destination));
-        // A consumer can stall in a broker outage. Only what the brokers store shows a loss.
+        // The test's consumer can stall after a broker outage, so an event is lost only if a new consumer does not find it either.
         if let (Err(error), Some(reread)) = (&result, &destination.new_consumer) {
             print_progress(&format!("{error}; reading the topic again with a new consumer"));
             let (deliveries, consumer) = reread()?;
@@ -183,6 +185,7 @@ fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result
     let mut accepted = Vec::new();
     for rule in rules {
         let config = json!({"alerts": {"rules": [rule]}});
+        // This relay is never started. It only lets `config show` validate the rule.
         let probe = Relay::new("probe".to_owned(), binary, cluster, config)?;
         match try_run(&mut probe.command(&["config", "show"])) {
             Ok(_) => accepted.push(rule),

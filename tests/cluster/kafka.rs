@@ -69,6 +69,7 @@ impl Brokers for Kafka {
         Ok(Destination { name: "kafka", sink, route, deliveries, new_consumer: reread, consumer })
     }
 
+    /// Kills the first `count` brokers.
     fn kill(&mut self, count: usize) {
         self.nodes[..count].iter_mut().for_each(Server::kill);
     }

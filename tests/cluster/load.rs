@@ -19,7 +19,8 @@ const EVENTS_PER_TRANSACTION: u64 = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(80);
 
 /// The number of the next event. Numbers are never reused, and with one writer their order is the commit order.
-/// They skip one transaction at the start, because 0 is reserved for unreadable payloads.
+/// No event may have the number 0, which the consumers record for an unreadable payload. Numbering starts one whole transaction later,
+/// so that dividing a number by [`EVENTS_PER_TRANSACTION`] identifies its transaction.
 static NEXT_EVENT_NUMBER: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
 
 /// The writer does not pause between transactions until it has reached this number.
@@ -80,7 +81,8 @@ impl Load {
         Self { port, _writer: writer }
     }
 
-    /// Moves the writer to this standby as soon as it is promoted, so that only the relay's delay is measured.
+    /// Watches a standby, and moves the writer to it as soon as it is promoted. The time from the promotion to the first delivery then
+    /// measures the relay's delay, and not the writer's.
     pub fn follow_promotion(&self, standby_port: u16) -> Promotion {
         let port = self.port.clone();
         let (sender, result) = watch::channel(None);

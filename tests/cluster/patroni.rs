@@ -77,11 +77,12 @@ impl Patroni {
         })
     }
 
-    /// Succeeds if the standby has a copy of the slot that would survive a promotion.
+    /// Succeeds if the standby has a copy of the relays' slot, `orders`, that would survive a promotion.
     pub fn ensure_slot_synchronized(&self) -> Result {
         // A synchronized slot stays temporary until the primary's slot has passed a running-transactions WAL record.
         // This writes one, which PostgreSQL otherwise does only every 15 s.
         self.sql("SELECT pg_log_standby_snapshot()")?;
+        // A slot that is not `synced` is stale: it is left over from the time when this member was the primary.
         let state_query = "SELECT CASE WHEN NOT synced THEN 'stale' WHEN temporary THEN 'temporary' \
                     ELSE coalesce(invalidation_reason, 'valid') END \
                     FROM pg_replication_slots WHERE slot_name = 'orders'";
@@ -117,7 +118,7 @@ impl Member {
             "watchdog": {"mode": "off"},
             "bootstrap": {
                 "initdb": ["no-sync", "no-locale", "data-checksums", {"encoding": "UTF8"}],
-                // 20 s is Patroni's minimum.
+                // A short `ttl` of the leader lock speeds up failovers, and 20 s is Patroni's minimum.
                 "dcs": {"ttl": 20, "loop_wait": 2, "retry_timeout": 8, "postgresql": {
                     "use_pg_rewind": true,
                     "parameters": parameters,
@@ -139,7 +140,7 @@ impl Member {
                     "unix_socket_directories": server.directory(),
                     "fsync": "off",
                     "shared_buffers": "32MB",
-                    // Leaves nothing in /dev/shm after SIGKILL.
+                    // With `mmap`, a killed server leaves nothing behind in /dev/shm.
                     "dynamic_shared_memory_type": "mmap",
                 },
             },
@@ -193,7 +194,7 @@ impl Member {
     pub fn signal(&mut self, signal: Signal) {
         self.signal_patroni(signal);
         let Some(postmaster) = self.postmaster() else { return };
-        // A stopped postmaster starts no more children.
+        // Suspend the postmaster first, so that it cannot start a child after its children have been listed.
         kill_process(postmaster, Signal::STOP).ok();
         let children = try_run(command("pgrep").arg("-P").arg(postmaster.as_raw_pid().to_string()));
         for pid in children.unwrap_or_default().lines().filter_map(parse_pid).chain([postmaster]) {

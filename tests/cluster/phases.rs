@@ -30,7 +30,7 @@ const FAILOVERS: [(&str, Phase); 4] = [
     ("standby-slots", failover::standby_slots),
 ];
 
-/// The names of the phases that kill one broker node, and two.
+/// Each broker has two phases. The first kills one of its three nodes, and the second kills two.
 const KAFKA_PHASES: [&str; 2] = ["kafka-one", "kafka-two"];
 const RABBITMQ_PHASES: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
 

@@ -51,6 +51,7 @@ impl Brokers for Rabbit {
                 "listeners.tcp.1 = 127.0.0.1:{port}\nlog.console = true\n\
                  log.console.use_colors = off\nlog.file = false\ndisk_free_limit.absolute = 50MB\n"
             );
+            // The script `run` executes a RabbitMQ program with the environment in `node.env`.
             node.write("run", include_str!("../../dev/lib/rabbitmq-node"), 0o755)?;
             node.write("node.env", &environment, 0o644)?;
             node.write("rabbitmq.conf", &config, 0o644)?;
@@ -93,6 +94,7 @@ impl Brokers for Rabbit {
         self.nodes[..count].iter_mut().for_each(Server::kill);
     }
 
+    /// Starts the first `count` nodes, and waits until all three are up.
     fn restart(&mut self, count: usize) -> Result {
         for node in &mut self.nodes[..count] {
             let mut server = node.command("./run");
@@ -103,7 +105,8 @@ impl Brokers for Rabbit {
     }
 }
 
-/// Starts a private Erlang port mapper, and returns it with its port. One that a node starts would outlive that node.
+/// Starts a private Erlang port mapper, and returns it with its port. Otherwise the first node would start a port mapper as a daemon,
+/// which would keep running after the test.
 fn start_epmd(home: &str) -> Result<(Server, u16)> {
     let mut server = Server::new("epmd");
     let port = free_port();

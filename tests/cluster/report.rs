@@ -71,7 +71,8 @@ pub fn wait_until<T>(what: &str, seconds: u64, mut probe: impl FnMut() -> Result
     }
 }
 
-/// Waits like [`wait_until`], but records a timeout as a failure and returns `None`. Use it for the relay's behavior.
+/// Waits like [`wait_until`], but records a timeout as a failure and returns `None`. Use this to check the relay's behavior,
+/// and [`wait_until`] for a precondition without which the run cannot continue.
 pub fn expect_within<T>(what: &str, seconds: u64, probe: impl FnMut() -> Result<T>) -> Option<T> {
     wait_until(what, seconds, probe).inspect_err(|error| record_failure(&error.to_string())).ok()
 }

@@ -65,7 +65,7 @@ impl Server {
     /// Waits up to 180 s for `text`, which announces that the server has started, to appear in its log.
     pub fn wait_for_log(&self, text: &str) -> Result {
         wait_until(&format!("{} to start", self.name), 180, || {
-            let (_, log) = self.process.as_ref().ok_or("it was not started")?.output();
+            let (_path, log) = self.process.as_ref().ok_or("it was not started")?.output();
             ensure(log.contains(text), format!("its log lacks `{text}`"))
         })
     }

@@ -34,7 +34,7 @@ impl Namespace {
             format!("address add {outer}/30 dev {name}"),
             format!("-n {name} address add {inner}/30 dev eth0"),
             format!("-n {name} link set eth0 up"),
-            // The server uses CUBIC congestion control, whatever the host's default is.
+            // Make PostgreSQL's connections use CUBIC congestion control, so that measurements do not depend on the host's default.
             format!("-n {name} route add {outer}/32 dev eth0 congctl cubic"),
         ] {
             try_run(Command::new("ip").args(arguments.split(' ')))?;

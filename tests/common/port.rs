@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 /// This range is below the kernel's ephemeral ports, so no outgoing connection takes the port of a server that is
-/// restarting. `dev/services` uses the ports from 20000 on.
+/// restarting. The shared test servers, which the script `dev/services` starts, use the ports from 20000 on.
 const PORTS: Range<u16> = 10_000..20_000;
 
 /// Returns a port on which nothing listens, and which this process has not handed out recently.

@@ -52,7 +52,7 @@ impl PostgresFiles {
     /// Creates a cluster by copying the data directory `data`, which is much cheaper than `initdb`.
     pub(crate) fn copy(bin_directory: PathBuf, data: &Path) -> Result<Self> {
         let this = Self::empty(bin_directory);
-        // The copy belongs to the server account: root's `cp -a` preserves the owner, and any other user is that account.
+        // The copy needs no `chown`. For root, `cp -a` keeps the server account as the owner. Any other user is itself the server account.
         try_run(Command::new("cp").arg("-a").arg(data).arg(this.data()))?;
         Ok(this)
     }

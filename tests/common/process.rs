@@ -160,8 +160,8 @@ impl Drop for Process {
     }
 }
 
-/// Starts a child from a thread that lives as long as the test binary. [`launcher`] ties a server to the thread that
-/// starts it, but a server may be reused after its first test's thread has ended.
+/// Starts a child from a thread that lives as long as the test binary. The kernel kills a program that uses [`launcher`] when the thread
+/// that started it ends. A test's own thread would end too early for a server that later tests reuse.
 fn spawn(command: Command) -> Child {
     /// A command to start, and the channel on which its child is returned.
     type SpawnRequest = (Command, SyncSender<Child>);
@@ -203,7 +203,7 @@ pub(crate) fn children_of(pid: u32) -> Vec<u32> {
 
 /// Creates a temporary directory that the server account owns. Its path is short, because it holds Unix sockets.
 ///
-/// If a test is killed, the directory is deleted with the `TMPDIR` that `dev/with-services` has created.
+/// A killed test cannot delete the directory. The script `dev/with-services`, which runs the tests, deletes their whole `TMPDIR` afterwards.
 pub(crate) fn server_directory() -> TempDir {
     let dir = tempfile::Builder::new().prefix("pgoutbox.").tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -221,8 +221,8 @@ pub(crate) fn chown_to_server_account(path: &Path) {
 /// Returns a wrapper command to which a program is appended. That program is killed when the thread that started it ends.
 pub(crate) fn launcher() -> Command {
     let mut command = Command::new("setpriv");
-    // The program gets its own process group, because the kernel sends SIGHUP to a whole group if that becomes orphaned
-    // while it has a stopped process.
+    // The program gets its own process group, because tests suspend processes. If a group with a suspended process becomes orphaned, the
+    // kernel sends SIGHUP to all its members, which would otherwise include the test binary.
     command.args(["--pdeathsig", "KILL", "--"]).process_group(0);
     command
 }

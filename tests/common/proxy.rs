@@ -166,7 +166,8 @@ struct ProxiedConnection {
 }
 
 impl ProxiedConnection {
-    /// Connects to the server, and forwards both directions until they end. The result only serves for early returns.
+    /// Connects to the server, and forwards both directions until they end. The `Option` exists only to allow `?`, and
+    /// the caller ignores it.
     async fn serve(mut self, mut client: TcpStream) -> Option<()> {
         // Do not connect during a freeze: PostgreSQL's shutdown waits for connections that have sent no startup packet.
         self.wait_until_forwarding().await?;
@@ -182,6 +183,7 @@ impl ProxiedConnection {
     }
 
     /// Copies one direction until the end of the stream or an error, and then shuts down the writing side.
+    /// As in [`Self::serve`], the result is ignored.
     async fn forward(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Option<()> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -223,7 +225,8 @@ pub(crate) fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_
     let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
     let advertised = address(broker_port);
     let replacement = address(proxy_port);
-    // Replace every occurrence, because one read can hold several responses. Testing the first byte is only a shortcut.
+    // Try every offset at which the address fits, because one read can hold several responses. Comparing the address's first byte, `1`,
+    // before the rest only saves time.
     for offset in 0..(bytes.len() + 1).saturating_sub(replacement.len()) {
         if bytes[offset] == b'1' && bytes[offset..].starts_with(&advertised) {
             bytes[offset..offset + replacement.len()].copy_from_slice(&replacement);

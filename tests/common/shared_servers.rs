@@ -1,4 +1,4 @@
-//! Finds the shared servers of `dev/services`, and starts each one when a test first asks for it.
+//! Finds the servers that all tests share, and starts each one with the script `dev/services` when a test first asks for it.
 //!
 //! A run of a few tests therefore starts only the servers that those tests use. `dev/with-services` stops them afterwards.
 
@@ -28,7 +28,7 @@ pub(crate) fn address(service: &'static str, variable: &str) -> String {
         });
     }
 
-    // A test that fails while it holds the lock must not hide the error of the next one.
+    // Ignore poisoning. If one test has panicked because a server did not start, the next should report that cause, not a poisoned lock.
     let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
     if !started.services.contains(service) {
         run_services(&["up", service]);

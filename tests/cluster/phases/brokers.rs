@@ -2,6 +2,8 @@
 //!
 //! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
 //! `brokers.kill(count)` and `brokers.restart(count)` act on the first `count` nodes.
+//! A `Deployment` has an active and a standby relay instance, and a writer that keeps inserting events. The `expect_*` functions record a
+//! failure and let the test continue. `expect_within` then returns `None`, and `expect_throughout` repeats its check until a given time.
 
 use std::fs;
 use std::time::Duration;
@@ -17,7 +19,8 @@ use crate::report::{
 };
 use crate::server::log_path;
 
-/// The outage lasts longer than a relay retries before it parks the events of an unavailable destination.
+/// A relay parks the events of a single unavailable destination after a period of retries. The outage lasts longer than that period, to
+/// prove that the relay parks nothing when the whole cluster is unavailable.
 const MIN_OUTAGE_DURATION: Duration = Duration::from_secs(35);
 
 /// Delivery must continue while one node is down.

@@ -24,14 +24,14 @@ use crate::report::{ensure, expect_now, expect_within, print_progress, wait_unti
 
 /// The size of the backlog, including the tenth that the writer rolls back.
 const BACKLOG_EVENTS: u64 = 6000;
-/// At this rate the backlog takes 36 s, which leaves a busy machine enough time to interrupt it.
+/// At this rate, the backlog's 5400 committed events take 36 s. Even a busy machine can then kill the primary before they are delivered.
 const MAX_EVENTS_PER_SECOND: u64 = 150;
 /// The failover must happen after this many events of the backlog are delivered.
 const MIN_EVENTS_DELIVERED: usize = 500;
 /// The failover must happen while this many events of the backlog are still parked.
 const MIN_EVENTS_LEFT: usize = 1000;
-/// How much WAL to write besides the events. During an outage, the relay limits its parking to a tenth of the WAL
-/// that is written, so this lets it park about 11,000 events.
+/// How much WAL to write besides the events. Parking writes WAL too, and during an outage the relay limits that to a tenth of all WAL
+/// that is written. The resulting 8 MiB are enough to park about 11,000 events, which is twice the backlog.
 const UNRELATED_WAL_MIB: usize = 80;
 
 /// The events that the writer's burst has committed during the outage.
@@ -48,7 +48,8 @@ impl Backlog {
         wait_until("the end of the burst", 120, || {
             ensure(next_event_number() > numbers.end, "the writer has not finished")
         })?;
-        let committed_events = count_rows(deployment, &numbers, "true")?;
+        let every_row = "true";
+        let committed_events = count_rows(deployment, &numbers, every_row)?;
         Ok(Self { numbers, committed_events })
     }
 
@@ -59,7 +60,7 @@ impl Backlog {
     }
 
     /// Succeeds if both the consumer and the primary show that some events are delivered, and that many are left.
-    fn is_partly_delivered(&self, deployment: &Deployment<'_>) -> Result {
+    fn ensure_partly_delivered(&self, deployment: &Deployment<'_>) -> Result {
         let mut received = BTreeSet::from_iter(deployment.destination.deliveries.numbers());
         received.retain(|number| self.numbers.contains(number));
         let delivered = received.len();
@@ -93,6 +94,7 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     // Only a standby in `synchronized_standby_slots` is guaranteed to have the parked events. The setting stays empty
     // on the standby itself, so that delivery does not wait for the old primary after the promotion.
     let old_primary = deployment.cluster.primary;
+    // Patroni names a standby's physical slot after its member.
     let standby_slot = deployment.cluster.standby().server.name.clone();
     deployment.cluster.members[old_primary]
         .set_extra_setting(Some((STANDBY_SLOTS_SETTING, &standby_slot)))?;
@@ -101,19 +103,24 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     brokers.kill(brokers_down);
     let backlog = park_backlog(deployment)?;
     brokers.restart(brokers_down)?;
-    // A consumer can stall in a broker outage, and would then miss the middle of the catch-up.
+    // Replace the test's consumer, because it may have stalled in the outage and would then miss the middle of the catch-up.
     let destination = &mut deployment.destination;
     if let Some(reread) = &destination.new_consumer {
         let (deliveries, consumer) = reread()?;
         destination.deliveries = deliveries;
         destination.consumer = consumer;
     }
-    expect_within("the middle of the catch-up", 120, || backlog.is_partly_delivered(deployment));
+    expect_within("the middle of the catch-up", 120, || {
+        backlog.ensure_partly_delivered(deployment)
+    });
 
-    let (_, promotion) = watch_standby(deployment);
+    let (_old_primary, promotion) = watch_standby(deployment);
     deployment.cluster.members[old_primary].signal(Signal::KILL);
     wait_for_promotion(deployment, &promotion)?;
-    expect_now("an unfinished catch-up at the promotion", backlog.is_partly_delivered(deployment));
+    expect_now(
+        "an unfinished catch-up at the promotion",
+        backlog.ensure_partly_delivered(deployment),
+    );
 
     // The old primary returns as a standby, without the additional setting.
     let extra_setting = None;
@@ -126,7 +133,7 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     deployment.expect_delivery("after the catch-up", 120);
     deployment.cluster.wait_for_standby()?;
     expect_synchronized_slot(deployment)?;
-    expect_within("every alert to resolve", 120, || has_no_alerts(deployment));
+    expect_within("every alert to resolve", 120, || ensure_no_alerts(deployment));
     deployment.check_health_and_deliveries()
 }
 
@@ -155,8 +162,9 @@ fn park_backlog(deployment: &Deployment<'_>) -> Result<Backlog> {
     Ok(backlog)
 }
 
-/// Fails if any alert is firing. Unlike [`Deployment::expect_health`], this includes `PgoutboxPublishErrors`.
-fn has_no_alerts(deployment: &Deployment<'_>) -> Result {
+/// Fails if any alert is firing. This includes `PgoutboxPublishErrors`, which the usual health check ignores because it keeps firing
+/// for a minute after a fault.
+fn ensure_no_alerts(deployment: &Deployment<'_>) -> Result {
     for relay in &deployment.relays {
         for severity in ["critical", "warning"] {
             let alerts = relay.alerts_with("severity", severity)?;

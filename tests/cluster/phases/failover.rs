@@ -5,6 +5,7 @@
 //!
 //! A `Deployment` has the cluster, two relays, a writer (`load`) and the destination. The `expect_*` functions record a
 //! failure and let the test continue. A member has at most one extra PostgreSQL setting, which `None` removes.
+//! `expect_within` returns `None` after a timeout. The Patroni cluster is named `shop`, and the relays' slot `orders`.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ const RESUME_GOAL_AFTER_FREEZE_SECONDS: f64 = 30.0;
 
 /// Switches over to the standby and back. In between, the relay must warn while the standby lacks the slot.
 pub fn switchover(deployment: &mut Deployment<'_>) -> Result {
-    // Keeps the old primary without a copy of the slot for as long as it takes to see the warnings.
+    // The old primary becomes the standby. Turn off its slot synchronization until the test has seen the warnings about the missing slot.
     let old_primary = deployment.cluster.primary;
     deployment.cluster.members[old_primary]
         .set_extra_setting(Some(("sync_replication_slots", "off")))?;
@@ -77,7 +78,8 @@ pub fn freeze(deployment: &mut Deployment<'_>) -> Result {
     let promoted = wait_for_promotion(deployment, &promotion)?;
     report_resume_time(deployment, promoted, RESUME_GOAL_AFTER_FREEZE_SECONDS);
 
-    // A standby relay that hangs on the frozen server still reports `standby`. Only a takeover proves that it works.
+    // A standby relay that hangs on the frozen server would still report `standby`. Kill the active relay, to prove that the standby
+    // relay can take over.
     if let Some(active) =
         expect_within("a streaming and a standby relay", 60, || deployment.active_relay_index())
     {
@@ -180,8 +182,9 @@ fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
     deployment.compare_deliveries().map(drop)
 }
 
-/// Expects the slot to be synchronized to the old primary, which is now the standby. For that, the relay must drop the
-/// stale slot there. If it does not, the test records a failure and drops it, so that later scenarios can run.
+/// Expects the slot to be synchronized to the old primary, which is now the standby. That server still has the original slot, which
+/// blocks the synchronization until the relay drops it. If the relay does not, the test records a failure and drops the slot itself, so
+/// that later scenarios can run.
 pub fn expect_synchronized_slot(deployment: &Deployment<'_>) -> Result {
     let cluster = &*deployment.cluster;
     if expect_within("a synchronized slot on the old primary", 45, || {

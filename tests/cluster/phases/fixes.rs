@@ -38,6 +38,7 @@ fn with_failover_slots(binary: &Path) -> Result {
 
     expect_fix_works(&relay, "sync_replication_slots", apply);
     expect_within("a synchronized slot", 60, || cluster.ensure_slot_synchronized());
+    // The next three findings are about `max_slot_wal_keep_size`, which is first unlimited, then too large, and then too small.
     expect_fix_works(&relay, "is unlimited", apply);
     // The previous fix has set `max_slot_wal_keep_size` to 100GB, which exceeds the volume.
     expect_fix_works(&relay, "but the volume size is", apply);
@@ -72,7 +73,7 @@ fn without_failover_slots(binary: &Path) -> Result {
         if text.contains("patronictl restart") {
             return Ok(());
         }
-        // The fix only says "Then restart the server", without a command.
+        // Otherwise the fix only says "Then restart the server", so the test does that once the new setting is pending.
         wait_until("a pending restart", 30, || {
             let pending = "SELECT pending_restart FROM pg_settings WHERE name = 'wal_level'";
             ensure(cluster.sql(pending)? == "t", "there is none")
@@ -83,6 +84,7 @@ fn without_failover_slots(binary: &Path) -> Result {
     wait_until("`init` to succeed", 30, || relay.init(&cluster))?;
     relay.start()?;
     let _load = Load::start(cluster.primary().port);
+    // This fix declares the slot as a permanent logical slot in Patroni's configuration, so that Patroni copies it to the standby.
     expect_fix_works(&relay, "slots.orders.type", |fix| fix.apply(&cluster));
     Ok(())
 }

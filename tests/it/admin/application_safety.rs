@@ -20,7 +20,8 @@ const OFFLINE_COMMANDS: [&str; 4] = ["alerts", "config", "help", "import"];
 const INSERT: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'happened')";
 
-/// Creates an outbox with two levels of partitions, which makes four tables. It has no primary key.
+/// Creates an outbox with two levels of partitions, which makes four tables. It has no primary key. One
+/// partition has an SQL keyword in its name, which the statements that `init` generates must handle.
 const CREATE_OUTBOX: &str = "\
 CREATE TABLE outbox (
     id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, type text, payload jsonb,
@@ -34,14 +35,14 @@ const SESSION_SETTINGS: &str = "\
 SELECT string_agg(name, ', ') FROM pg_settings
 WHERE source = 'session' AND name NOT IN ('application_name', 'client_encoding')";
 
-/// A backfill waits for open transactions without taking a lock, which `pg_locks` does not show. The open transaction
-/// therefore ends after this many checks, even if nothing is seen to wait for it.
+/// How often [`Application::write_until`] looks for a waiting command before it commits its open transaction anyway. The limit is needed
+/// because a backfill waits for open transactions without requesting a lock, so `pg_locks` never shows its wait.
 const MAX_LOCK_CHECKS: u32 = 50;
 
 /// Simulates an application that keeps writing to the outbox while commands run.
 struct Application {
     database: Database,
-    /// Connects through PgBouncer.
+    /// The address of PgBouncer, through which the test opens pooled connections.
     pool: Cluster,
     /// A connection with a `lock_timeout` of 1 s, so that a blocked write fails the test.
     writer: Sql,
@@ -52,6 +53,8 @@ async fn every_command_is_harmless(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("autovacuum", "off")]).await;
     let database = Database::create_on(&postgres.cluster(), "harmless").await;
     let name = database.name().to_owned();
+    // The relay's role has the database's name, and as a superuser it can run every command. A command that inherited SERIALIZABLE
+    // could make the application's transactions fail.
     let defaults = format!(
         "ALTER ROLE {name} SUPERUSER; ALTER DATABASE {name} SET default_transaction_isolation = 'serializable'"
     );
@@ -98,13 +101,14 @@ async fn every_command_is_harmless(server: Server) {
 }
 
 impl Application {
-    /// Starts a relay, runs each operating command beside it, and finally drops it. `source` is what the stored state calls
-    /// the relay's mode: `tables` for polling, or `slot` for streaming.
+    /// Starts a relay, runs each operating command beside it, and finally removes it with `pgoutbox drop`.
+    /// `source` is what the stored state calls the relay's mode: `tables` for polling, or `slot` for streaming.
     async fn run_relay_lifecycle(&mut self, settings: &Settings, source: &str) {
         let mut relay = Relay::start(settings);
         self.tested_commands.insert("run".to_owned());
         self.write_until(async || relay.state().await.as_deref() == Some("streaming")).await;
-        // The backfill is complete once the relay's state row names this source and has no pinned table.
+        // The backfill is complete once the stored state names this source and has no pinned table. The state is in the row
+        // `<slot>/state`, which reuses two columns for JSON: `polled` has the source, and `resend` has the progress of each table.
         let is_backfilled = format!(
             "SELECT 1 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb ->> 'source' = '{source}'
              AND NOT jsonb_path_exists(resend, '$.tables.*.pin')"

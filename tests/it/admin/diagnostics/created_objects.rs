@@ -1,4 +1,8 @@
 //! Tests that the tables, topics and queues that `init` and `run` create pass `pgoutbox check`.
+//!
+//! The helpers `init` and `check` run those commands. `expect_finding_and_get_fix` asserts that exactly one finding of a severity has all
+//! the given words, and `code_spans` returns the parts of a fix between backticks. The relay's role has the name of the test's database.
+//! Its Kafka sink is named `events` and has one topic per aggregate type, and its RabbitMQ sink is named `tasks`.
 
 use serde_json::Value;
 
@@ -19,7 +23,8 @@ fn sink_problems(report: &CheckReport) -> Vec<String> {
 }
 
 async fn created_tables_pass_in_every_mode(server: Server) {
-    // With two-phase commit enabled, `check` rightly warns about the trigger of `--notify`.
+    // These settings avoid two warnings: about slots that can retain unlimited WAL, and that the trigger of `--notify` makes
+    // PREPARE TRANSACTION fail.
     let server_settings = [("max_slot_wal_keep_size", "10GB"), ("max_prepared_transactions", "0")];
     let postgres = PrivatePostgres::start(server, &server_settings).await;
     for (mode, options) in [
@@ -89,7 +94,7 @@ async fn a_created_topic_accepts_the_largest_event(server: Server) {
 async fn check_and_a_rejection_advise_the_same_size(server: Server) {
     let database = Database::create(server, "advice").await;
     let topics = Topics::new(&kafka_brokers(), "advice");
-    // The relay must not override an explicit limit.
+    // The relay creates the topic with this explicit limit, so the broker rejects the large event. Short waits park it after 1 s.
     let create = json!({"partitions": 1, "config": {"max.message.bytes": 1_000_000}});
     let settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.create_topics", create)
@@ -108,6 +113,7 @@ async fn check_and_a_rejection_advise_the_same_size(server: Server) {
 async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVersion) {
     let database = Database::create(version.postgres(), "created").await;
     let rabbit = Rabbit::create(version, "created");
+    // Give the relay the permission to declare exchanges, queues and bindings.
     rabbit.allow_everything();
     // Releases up to 0.6.0 declared a queue with no argument but its type.
     rabbit.create_queue("older", QueueKind::Quorum, json!({}));
@@ -123,6 +129,7 @@ async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVe
     database.wait_confirmed(database.wal_end().await).await;
 
     let mut reader = RabbitReader::new(&rabbit, &["older", "newer"]).await;
+    // The one event arrives in both queues.
     assert_eq!(reader.read_count(2).await.len(), 2);
     reader.close().await;
 

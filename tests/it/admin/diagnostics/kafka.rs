@@ -3,6 +3,10 @@
 //! A `HealthySetup` has an outbox, the topic `order` and the sink `events`, and passes `check`. `wait_for_warning` repeats
 //! `check` until a warning has the given words, and returns its fix. The numbers in `topics.create` are the partition count
 //! and the replication factor. `database.insert` takes an aggregate type, an aggregate ID and an event number.
+//! `code_spans` returns the parts of a fix between backticks.
+//!
+//! A `PrivateKafka` is a cluster that no other test uses at the same time. Its `sasl_brokers` enforce ACLs, and `sasl_properties` log in
+//! there as `User:relay`, who starts without permissions. `acl` runs `kafka-acls.sh`.
 
 use super::*;
 use crate::support::{KafkaListener, KafkaOptions, PrivateKafka};
@@ -47,6 +51,7 @@ async fn topics_that_reject_or_lose_events_are_reported() {
 async fn an_unreachable_advertised_address_is_reported() {
     let kafka = PrivateKafka::from_pool().await;
     let healthy = HealthySetup::new(Server::Newest).await;
+    // This listener of the cluster's only broker, whose ID is 1, advertises an address that cannot be reached.
     let bootstrap = kafka.brokers_of(KafkaListener::Misadvertised);
     let settings = healthy.settings.with("sinks.events.kafka.brokers", json!([bootstrap]));
     let advertised = format!("broker 1 advertises the address `{}`", kafka.misadvertised_address());
@@ -69,6 +74,7 @@ async fn too_few_replicas_and_an_unreadable_configuration_are_named(
     healthy: &HealthySetup,
 ) {
     let topics = Topics::new(&kafka.brokers(), "copies");
+    // `one` has a single replica. The other two topics have two, of which either too few or all must acknowledge a write.
     topics.create("one", 1, 1, &[]).await;
     topics.create("few", 1, 2, &[("min.insync.replicas", "1")]).await;
     topics.create("all", 1, 2, &[("min.insync.replicas", "2")]).await;
@@ -134,6 +140,7 @@ async fn a_forbidden_topic_is_not_taken_for_a_missing_one(
     for (name, value) in PrivateKafka::sasl_properties() {
         settings = settings.with_kafka_property(name, value);
     }
+    // The finding is the same whether or not the relay is configured to create missing topics.
     for settings in [settings.clone(), settings.with("sinks.events.kafka.create_topics", json!({}))]
     {
         let fix = check(&settings)

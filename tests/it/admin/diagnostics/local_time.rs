@@ -20,13 +20,14 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
     let name = database.name();
     sql.run(CREATE_OUTBOX).await;
     sql.run(&format!("ALTER DATABASE {name} SET timezone = 'America/Los_Angeles'")).await;
-    // The time zone of the relay's own role must not hide that of the application.
+    // The relay's role, which has the database's name, uses UTC. `check` must still find the time zone that the application uses.
     sql.run(&format!("ALTER ROLE {name} SET timezone = 'UTC'")).await;
 
     let with_retention = |retention| {
         let tables = json!([{"table": "public.outbox", "retention": retention}]);
         Settings::stdout(&database).with("source.postgres.tables", tables)
     };
+    // By default, both retention and resends read `created_at`, so one warning names both features.
     let polling = with_retention(json!({"keep": "6h"})).with("source.postgres.mode", "table");
     check(&polling).await.expect_finding_and_get_fix(
         "warning",
@@ -48,7 +49,7 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
 }
 
 async fn the_servers_zone_counts_unless_the_database_overrides_it(server: Server) {
-    // London's offset is zero in winter only, and Reykjavik's all year.
+    // London's offset from UTC is zero only in winter, so it needs a warning in any season. Reykjavik's is always zero, and needs none.
     let postgres = PrivatePostgres::start(server, &[("timezone", "Europe/London")]).await;
     let database = Database::create_on(&postgres.cluster(), "server_zone").await;
     let sql = database.sql();

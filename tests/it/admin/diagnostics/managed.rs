@@ -1,13 +1,16 @@
 //! Tests that fixes use the provider's own commands on a cloud service, or under Patroni or CloudNativePG.
 //!
 //! pgoutbox recognizes a provider by its characteristic settings and roles, which these tests add to an ordinary server.
+//!
+//! The helpers `init` and `check` run those commands. `wait_for_warning` repeats `check` until a warning has all the given words, and
+//! returns its fix. The relay's role has the name of the test's database.
 
 use super::*;
 
 on_each_postgres!(patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover);
 
 /// Each entry has the role that identifies a cloud, a part of its fix for `wal_level`, and a part of its fix for
-/// `max_slot_wal_keep_size`.
+/// `max_slot_wal_keep_size`. The advised size is 100 GB, which most clouds take as 102400 MB.
 const CLOUDS: [(&str, &str, &str); 5] = [
     (
         "rds_superuser",
@@ -118,6 +121,7 @@ async fn patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover(server: S
     let slot = format!("slot `{}`", healthy.database.name());
 
     let fix = wait_for_warning(&healthy.settings, &[&slot, "Patroni"]).await;
+    // From version 17, PostgreSQL synchronizes slots itself. Before that, Patroni must copy the slot to the standby.
     let edit = match server.major() {
         ..17 => format!("-s slots.{}.type=logical ", healthy.database.name()),
         _ => "--pg sync_replication_slots=on ".to_owned(),

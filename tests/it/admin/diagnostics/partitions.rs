@@ -1,4 +1,7 @@
 //! Tests that `check` reports partitioning that duplicates events, and rows that prevent a daily partition's creation.
+//!
+//! The helpers `init` and `check` run those commands, and `code_spans` returns the parts of a fix between backticks. The relay's role has
+//! the name of the test's database.
 
 use super::*;
 
@@ -25,6 +28,7 @@ async fn a_status_column_in_any_partition_key_is_reported(server: Server) {
     let settings = Settings::stdout(&database).with("source.postgres.tables", json!(tables));
 
     let report = check(&settings).await;
+    // Three of the four tables get a warning. It also names the table whose partition key has the status column `done`.
     for (table, parent) in [("direct", "direct"), ("computed", "computed"), ("nested", "child")] {
         let key = format!("`done` in the partition key of `public.{parent}`");
         let fix = report
@@ -42,7 +46,8 @@ async fn rows_that_block_tomorrows_partition_are_named(server: Server) {
     let settings = Settings::stdout(&database);
     init(&database, &settings, &["--create-table", "--partitioned"]).await;
 
-    // Tomorrow's partition is missing. A row of another day does not block it, so the fix is only to run `init`.
+    // `init` has created a default partition, and one named `outbox_YYYYMMDD` for each of the next days. Drop tomorrow's. A row of
+    // another day does not prevent its creation, so the fix is only to run `init`.
     let tomorrow = "SELECT to_char(now() AT TIME ZONE 'UTC' + interval '1 day', 'YYYYMMDD')";
     sql.run(&format!("DROP TABLE outbox_{}", sql.value(tomorrow).await.unwrap())).await;
     let insert_dated_in =

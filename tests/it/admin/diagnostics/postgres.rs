@@ -3,6 +3,9 @@
 //! `HealthySetup` is a private server on which `check` finds no problem. Its outbox has one event, and no relay is running.
 //! `provoke_warning` runs SQL, waits for the warning with the given words, and returns its fix. `provoke_and_fix_warning`
 //! also runs that fix, and waits for a clean check. `code_spans` returns the parts of a fix between backticks.
+//!
+//! The relay's role, slot and publication have the name of the test's database, and the outbox has the identity column `seq`.
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number `N`, and writes the payload `{"n": N}`.
 
 use super::*;
 use crate::admin::verify::record_all_rows_as_processed;
@@ -39,7 +42,7 @@ async fn restrictions_on_the_relay_role_are_reported(server: Server) {
         .await;
     healthy.database.sql().run(&code_spans(&fix)[0]).await;
 
-    // `VALID UNTIL` takes no expression.
+    // `VALID UNTIL` takes only a literal, so compute the time first. The extra hour leaves three whole days when `check` runs.
     let soon = "to_char(now() + interval '3 days 1 hour', 'YYYY-MM-DD HH24:MI:SSOF')";
     let soon = healthy.database.sql().value(&format!("SELECT {soon}")).await.unwrap();
     let expire_password = format!("ALTER ROLE {name} VALID UNTIL '{soon}'");
@@ -60,7 +63,8 @@ async fn unsuitable_connection_timeouts_are_reported(server: Server) {
     let set_tcp_timeout = format!("ALTER ROLE {name} SET tcp_user_timeout = '30s'");
     healthy.provoke_and_fix_warning(&set_tcp_timeout, &["`tcp_user_timeout`", "is 30s"]).await;
 
-    // The relay can override `wal_sender_timeout` for its own connection, so the fix is a line of its configuration.
+    // Without `wal_sender_timeout`, the server does not detect a dead relay. A short timeout causes redeliveries, and a long one delays a
+    // takeover. The relay can override the setting for its own connection, so the fix is a `key: value` line of its configuration.
     for (value, words) in [("0", "does not detect"), ("2s", "redelivered"), ("1h", "takes over")] {
         let set_timeout = format!("ALTER ROLE {name} SET wal_sender_timeout = '{value}'");
         let fix = healthy.provoke_warning(&set_timeout, &["`wal_sender_timeout`", words]).await;
@@ -91,7 +95,7 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
             .await;
     }
 
-    // The limit that the first fix has set is too large for this WAL volume.
+    // The limit of 100 GB that the first fix has set is too large for this WAL volume.
     let small_volume =
         healthy.settings.clone().with("monitor", json!({"wal_volume_size": "20GiB"}));
     let fix = wait_for_warning(&small_volume, &[setting, "the disk fills up before"]).await;
