@@ -21,7 +21,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a fixture on the servers that all tests share.
+    /// Creates a fixture on the servers that all tests share. `name_hint` becomes part of the names of its database and topics.
     async fn new(server: Server, name_hint: &str) -> Self {
         let topics = Topics::new(&kafka_brokers(), name_hint);
         Self::from_parts(Database::create(server, name_hint).await, topics).await
@@ -30,8 +30,7 @@ impl Fixture {
     /// Creates the outbox in `database`, and its topic in `topics`. A single partition keeps all events in order.
     async fn from_parts(database: Database, topics: Topics) -> Self {
         database.create_outbox().await;
-        // The topic has 1 partition and a replication factor of 1.
-        topics.create("order", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
         Self { settings, topics, database }
@@ -74,8 +73,13 @@ async fn assert_state_and_readiness(relay: &Relay, state: &str, readyz_code: u16
     assert!(body.starts_with(state), "{body}");
     let (livez_code, _) = relay.get("/livez").await.unwrap();
     assert_eq!(livez_code, 200);
+    // `pgoutbox_state` has one series per state, which is 1 for the current state.
     let label = format!("state=\"{state}\"");
     assert_eq!(relay.metric("pgoutbox_state", &[&label]).await, Some(1.0));
     // Without labels, `metric` returns the sum of all series.
-    assert_eq!(relay.metric("pgoutbox_state", &[]).await, Some(1.0), "one state at a time");
+    assert_eq!(
+        relay.metric("pgoutbox_state", /* labels */ &[]).await,
+        Some(1.0),
+        "one state at a time"
+    );
 }

@@ -1,4 +1,7 @@
 //! Tests a failover to a standby that lacks the slot. The relay must refuse to start, because a new slot would skip events.
+//!
+//! `Refusal::from_run` runs a relay that must exit with an error, and returns that error and its fix. The slot is named after the
+//! database.
 
 use std::collections::HashSet;
 
@@ -12,14 +15,13 @@ on_postgres!(a_failover_without_the_slot_halts_until_it_is_recovered);
 /// Ten events are delivered, five are committed while the relay is stopped, and five more after the promotion.
 /// After the one command in the relay's fix, all twenty must be in the topic.
 async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server) {
-    let mut primary = PrivatePostgres::start(server, &[]).await;
+    let mut primary = PrivatePostgres::start(server, /* settings */ &[]).await;
     let standby = primary.start_standby(&[]).await;
     // `a08` is only a label in the names of this test's database and topics.
     let database = Database::create_on(&primary.cluster(), "a08").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a08");
-    // The topic has one partition and one replica.
-    topics.create("order", 1, 1, &[]).await;
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let system_identifier =
@@ -61,7 +63,8 @@ async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server)
         &slot_created_lsn,
     ];
     let exit_code = 1;
-    let refusal = Refusal::from_run(&settings, &[]).await.assert_error(exit_code, &words);
+    let refusal =
+        Refusal::from_run(&settings, /* arguments */ &[]).await.assert_error(exit_code, &words);
     // Not even `--init` creates a new slot.
     Refusal::from_run(&settings, &["--init"]).await.assert_error(exit_code, &["no longer exists"]);
     let slots = "SELECT count(*) FROM pg_replication_slots";

@@ -1,5 +1,8 @@
 //! Tests that the replication connection survives many periods of `wal_sender_timeout` without progress, whether the
 //! broker hangs or the server is idle. While the broker hangs, the relay's memory must stay bounded.
+//!
+//! A *soak run* is the long variant of the tests, in which `small_unless_soak` returns its second argument.
+//! `check_during_status_updates` repeats a check until the relay has sent the given number of further status updates to PostgreSQL.
 
 use crate::support::{
     Database, PrivateKafka, PrivatePostgres, Reader, Relay, Server, Settings, Topics,
@@ -27,6 +30,7 @@ const MAX_MEMORY_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The only broker is suspended for several timeouts, while the backlog exceeds the window.
 async fn a_hanging_broker_causes_no_reconnect_or_memory_growth(server: Server) {
+    // Borrow a cluster of one broker that no other test uses meanwhile.
     let kafka = PrivateKafka::from_pool().await;
     let fixture = Fixture::start(server, &kafka).await;
     let broker_index = 0;
@@ -45,11 +49,10 @@ struct Fixture {
 
 impl Fixture {
     async fn start(server: Server, kafka: &PrivateKafka) -> Self {
-        let database = Database::create(server, "a07").await;
+        let database = Database::create(server, /* name hint */ "a07").await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka.brokers(), "a07");
-        // The topic has four partitions and one replica.
-        topics.create("order", 4, 1, &[]).await;
+        let topics = Topics::new(&kafka.brokers(), /* name hint */ "a07");
+        topics.create("order", /* partitions */ 4, /* replicas */ 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.wal_sender_timeout", WAL_SENDER_TIMEOUT);
         Relay::init(&settings, &database.admin_url());
@@ -108,7 +111,7 @@ impl Fixture {
 
 /// The private server writes nothing at all. The relay must not mistake that silence for a broken connection.
 async fn an_idle_server_causes_no_reconnect(server: Server) {
-    let postgres = PrivatePostgres::start(server, &[]).await;
+    let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "a07i").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a07i");
@@ -123,5 +126,5 @@ async fn an_idle_server_causes_no_reconnect(server: Server) {
             assert_eq!(walsender.pid, original_pid, "the relay reconnected");
         })
         .await;
-    assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
+    assert_eq!(relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await, 0.0);
 }

@@ -25,7 +25,8 @@ async fn the_slot_advances_while_another_database_is_busy(server: Server) {
     idle.assert_releases_wal_written_by(busy.sql()).await;
 }
 
-/// With `wal_sender_timeout = 0`, the server never asks for a reply.
+/// With `wal_sender_timeout = 0`, the server never asks for a reply, so the relay must report its position unprompted. The relay's
+/// role is named after the database.
 async fn the_slot_advances_without_a_wal_sender_timeout(server: Server) {
     let database = Database::create(server, "a01c").await;
     let setting = format!("ALTER ROLE {} SET wal_sender_timeout = 0", database.name());
@@ -39,8 +40,7 @@ async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: 
     let kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "a01d").await;
     let topics = Topics::new(&kafka.brokers(), "a01d");
-    // The topic has one partition and one replica.
-    topics.create("order", 1, 1, &[]).await;
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings =
         init_outbox(&database, &topics).await.with("source.postgres.wal_sender_timeout", "2s");
     // The witness is a second slot, from which the test reads the end LSN of each commit.
@@ -49,7 +49,7 @@ async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: 
 
     // Suspend the only broker, so that the event is not acknowledged.
     kafka.signal(/* broker */ 0, "STOP");
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     let commit_end = database.commit_end_lsns().await[0];
     write_unrelated_wal(database.sql()).await;
     let written = database.wal_end().await;
@@ -66,10 +66,12 @@ async fn keepalives_never_advance_the_slot_past_an_unacknowledged_event(server: 
         (database.walsender().await?.sent >= written).then_some(())
     })
     .await;
-    // It must stay unconfirmed through the relay's next five status updates.
-    database.check_during_status_updates(5, async |_| assert_event_unconfirmed().await).await;
+    // The event must stay unconfirmed through the relay's next five status updates.
+    database
+        .check_during_status_updates(/* count */ 5, async |_| assert_event_unconfirmed().await)
+        .await;
 
-    kafka.signal(0, "CONT");
+    kafka.signal(/* broker */ 0, "CONT");
     database.wait_confirmed(written).await;
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1);
 }
@@ -125,6 +127,7 @@ async fn init_outbox(database: &Database, topics: &Topics) -> Settings {
 /// Writes about 100 MB of WAL for a table that is not published.
 async fn write_unrelated_wal(sql: &Sql) {
     sql.run("CREATE TABLE IF NOT EXISTS busy (x text)").await;
+    // Each insert writes 10 MB of data, plus the overhead of its WAL records.
     for _ in 0..8 {
         sql.run("INSERT INTO busy SELECT repeat('x', 500) FROM generate_series(1, 20000)").await;
     }

@@ -1,5 +1,8 @@
 //! Tests that the relay reports an illegal Kafka topic name without sending its event, and never merges two aggregate
 //! types into one topic. The relays are configured to halt instead of parking. Each event has a number in its payload.
+//!
+//! `database.insert` takes the aggregate type, the key and the event's number, whereas `fixture.insert` takes the event type first.
+//! A topic's name consists of a prefix that is unique to the test, and a *suffix*, which the route takes from the event.
 
 use std::collections::BTreeSet;
 
@@ -29,14 +32,13 @@ const OTHER_KEY: &str = "ord-1002";
 /// delivered, including the longest possible name and names that differ only in case.
 async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
     let mut fixture = Fixture::new(server, "${aggregate_type}").await;
-    // Kafka allows 249 characters, which include the test's topic prefix.
+    // Kafka allows 249 characters. The test's topic prefix has more than nine, so a suffix of 240 is too long.
     let too_long = "x".repeat(240);
     let longest = "x".repeat(249 - fixture.topics.prefix().len());
     let illegal = ["Dont care", "order/line", "Größe", &too_long];
     let legal = ["Order", "order", &longest];
     for suffix in legal {
-        // The topic has 1 partition and a replication factor of 1.
-        fixture.topics.create(suffix, 1, 1, &[]).await;
+        fixture.topics.create(suffix, /* partitions */ 1, /* replicas */ 1, &[]).await;
     }
 
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -69,7 +71,7 @@ async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
     // The check is repeated until the relay has sent three more status updates to the server.
     fixture
         .database
-        .check_during_status_updates(3, async |_| {
+        .check_during_status_updates(/* count */ 3, async |_| {
             assert!(fixture.database.confirmed().await.unwrap() < end);
         })
         .await;
@@ -86,10 +88,10 @@ async fn an_illegal_topic_name_blocks_only_its_own_events(server: Server) {
 
 /// Kafka forbids the topic names `.` and `..`, because they refer to directories.
 async fn dot_and_dot_dot_are_illegal_topic_names(server: Server) {
-    let mut fixture = Fixture::new(server, "").await;
+    let mut fixture = Fixture::new(server, /* template */ "").await;
     // Replace the fixture's topic template with one that has no prefix.
     fixture.settings = fixture.settings.with("routes.0.topic", "${aggregate_type}");
-    fixture.topics.create("order", 1, 1, &[]).await;
+    fixture.topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.database.insert(".", KEY, 0).await;
     fixture.database.insert("..", KEY, 1).await;
@@ -104,11 +106,11 @@ async fn dot_and_dot_dot_are_illegal_topic_names(server: Server) {
     fixture.wait_halted_by(0..2).await;
 }
 
-/// An event with an illegal topic name has no known destination, so all later events of its ordering key must wait.
-/// Otherwise they could be ahead of it in the topic to which a corrected route sends it.
+/// An event with an illegal topic name has no known destination, so all later events of its ordering key must wait. A corrected
+/// route may send the event to the same topic as those later events, where it must come first.
 async fn an_illegal_topic_name_holds_back_its_ordering_key(server: Server) {
     let mut fixture = Fixture::new(server, "${type}").await;
-    fixture.topics.create("made", 4, 1, &[]).await;
+    fixture.topics.create("made", /* partitions */ 4, /* replicas */ 1, &[]).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.insert("made", KEY, 0).await;
     fixture.insert("not legal", KEY, 1).await;
@@ -117,7 +119,7 @@ async fn an_illegal_topic_name_holds_back_its_ordering_key(server: Server) {
 
     relay.wait_state("halted").await;
     fixture.wait_halted_by(1..2).await;
-    // Partitions are read in any order.
+    // The keys are in different partitions, which the reader may read in any order, so wait for a record of each.
     fixture.reader.read_until("both keys", |records| {
         let is_there =
             |key: &str| records.iter().any(|record| record.key.as_deref() == Some(key.as_bytes()));
@@ -136,7 +138,7 @@ async fn an_illegal_topic_name_holds_back_its_ordering_key(server: Server) {
 /// In Kafka, the names `a.b` and `a_b` collide, so only one can exist. It must not receive the other's events.
 async fn colliding_topic_names_are_not_merged(server: Server) {
     let mut fixture = Fixture::new(server, "${aggregate_type}").await;
-    fixture.topics.create("a.b", 1, 1, &[]).await;
+    fixture.topics.create("a.b", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.database.insert("a.b", KEY, 0).await;
     fixture.database.insert("a_b", KEY, 1).await;
@@ -146,16 +148,17 @@ async fn colliding_topic_names_are_not_merged(server: Server) {
     relay.wait_for_log(&["\"level\":\"ERROR\"", &topic]).await;
     relay.wait_state("halted").await;
     fixture.assert_delivered("a.b", &[0, 2]);
+    // The transaction of event 1, which belongs in `a_b`, must stay unconfirmed.
     let end = fixture.database.commit_end_lsns().await[1];
     fixture
         .database
-        .check_during_status_updates(3, async |_| {
+        .check_during_status_updates(/* count */ 3, async |_| {
             assert!(fixture.database.confirmed().await.unwrap() < end);
         })
         .await;
 
     fixture.topics.delete("a.b").await;
-    fixture.topics.create("a_b", 1, 1, &[]).await;
+    fixture.topics.create("a_b", /* partitions */ 1, /* replicas */ 1, &[]).await;
     fixture.assert_delivered("a_b", &[1]);
 }
 
@@ -183,9 +186,9 @@ struct Fixture {
 impl Fixture {
     /// Creates an outbox whose only route builds the topic name from the test's unique prefix and `template`.
     async fn new(server: Server, template: &str) -> Self {
-        let database = Database::create(server, "a23").await;
+        let database = Database::create(server, /* name hint */ "a23").await;
         database.create_outbox().await;
-        let topics = Topics::new(&kafka_brokers(), "a23");
+        let topics = Topics::new(&kafka_brokers(), /* name hint */ "a23");
         let topic = topics.name(template);
         let settings = Settings::new(&database, &topics)
             .halting()

@@ -20,12 +20,11 @@ const EXPECTED_PARTITIONS: [(&str, [i32; 3]); 7] = [
 const TOPICS: [(&str, i32); 3] = [("four", 4), ("six", 6), ("twelve", 12)];
 
 async fn keys_go_to_the_same_partitions_as_with_the_java_client(server: Server) {
-    let database = Database::create(server, "a18").await;
+    let database = Database::create(server, /* name hint */ "a18").await;
     database.create_outbox().await;
-    // The topics have a replication factor of 1.
-    let topics = Topics::new(&kafka_brokers(), "a18");
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a18");
     for (suffix, partitions) in TOPICS {
-        topics.create(suffix, partitions, 1, &[]).await;
+        topics.create(suffix, partitions, /* replicas */ 1, /* settings */ &[]).await;
     }
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());

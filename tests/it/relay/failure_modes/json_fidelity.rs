@@ -22,7 +22,7 @@ const EDGE_CASE_JSON: &str =
 /// | `headers` | It becomes a header, from an object in the column `more`. |
 /// | `message` | It is the payload within a logical message. |
 async fn json_stays_unchanged_wherever_the_relay_inspects_it(server: Server) {
-    let database = Database::create(server, "a30").await;
+    let database = Database::create(server, /* name hint */ "a30").await;
     let sql = database.sql();
     sql.run(
         "CREATE TABLE outbox (id text, aggregate_type text, aggregate_id text, event_type text, payload json, more text)",
@@ -34,6 +34,7 @@ async fn json_stays_unchanged_wherever_the_relay_inspects_it(server: Server) {
         route.as_object_mut().unwrap().extend(route_options.as_object().unwrap().clone());
         route
     };
+    // This relay prints its events through the sink `out`. In a template, the filter `|json` embeds a column's text as JSON.
     let settings = Settings::stdout(&database)
         .with("source.postgres.messages", json!([{"prefix": "outbox"}]))
         .with(
@@ -60,6 +61,7 @@ async fn json_stays_unchanged_wherever_the_relay_inspects_it(server: Server) {
                 "headers" => ("1".to_owned(), format!("{{\"h\": {text}}}")),
                 _ => (text.to_owned(), String::new()),
             };
+            // The SQL uses the dollar quote `$t$`, so that the JSON needs no escaping.
             let write = match case {
                 "message" => format!(
                     "SELECT pg_logical_emit_message(true, 'outbox',
@@ -80,6 +82,7 @@ async fn json_stays_unchanged_wherever_the_relay_inspects_it(server: Server) {
                 "plain" | "message" => payload == text,
                 "headers" => event["headers"]["h"] == *text,
                 "cloud" => payload.ends_with(&format!(",\"data\":{text}}}")),
+                // These are the cases `member` and `text`.
                 _ => payload == format!("{{\"p\":{text}}}"),
             };
             assert!(is_unchanged, "{case}: {}", payload.chars().take(500).collect::<String>());

@@ -3,6 +3,9 @@
 //!
 //! The transaction has 60,000 rows, which is twice the size of the window. In a soak run (`PGOUTBOX_SOAK`), it has a
 //! million rows and `wal_sender_timeout` is longer.
+//!
+//! `database.transaction` commits its statements together, and returns the LSN at which that commit ends. A string such as `a17i` is
+//! only a label in the names of the test's database and topics.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -35,17 +38,19 @@ const RECORDS_PER_CHECK: u64 = 5000;
 /// The relay is killed halfway through the transaction. The next relay reads it again from the start.
 async fn a_crash_within_a_huge_transaction_loses_nothing(server: Server) {
     let mut fixture = Fixture::new(server, "a17i").await;
+    // Rows are numbered from 0. The last row has the event type `last`, and all others have `happened`.
     let last = fixture.rows - 1;
     let statements = format!(
         "{};
          INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
          VALUES ('order', '{}', 'last', jsonb_build_object('n', {last}))",
-        insert_rows_sql(0..=fixture.rows - 2),
+        insert_rows_sql(0..=last - 1),
         last % KEY_COUNT
     );
     let transaction_end = fixture.database.transaction(&statements).await;
 
-    // The first relay has no route for the last row, so it cannot finish the transaction while the reader lags behind.
+    // The first relay has no route for the last row. It therefore cannot finish the transaction before it is killed, however slowly
+    // the test reads the topic.
     let without_last = fixture.settings.clone().with("routes.0.match.event_type", "happened");
     let mut relay = Relay::start(&without_last);
     fixture.read_rows(fixture.rows / 2, transaction_end).await;
@@ -79,7 +84,7 @@ async fn a_huge_copy_is_not_confirmed_before_its_last_row(server: Server) {
     let database = &fixture.database;
     // The check is repeated while the relay sends five status updates to the server.
     database
-        .check_during_status_updates(5, async |walsender| {
+        .check_during_status_updates(/* count */ 5, async |walsender| {
             assert_eq!(walsender.pid, walsender_pid);
             let confirmed = database.confirmed().await.unwrap();
             assert!(
@@ -132,9 +137,8 @@ impl Fixture {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
-        // The topic has 4 partitions and a replication factor of 1.
-        topics.create("order", 4, 1, &[]).await;
-        topics.create("payment", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 4, /* replicas */ 1, &[]).await;
+        topics.create("payment", /* partitions */ 1, /* replicas */ 1, &[]).await;
         // With `halting`, a rejected or unmatched event halts the relay instead of being parked.
         let settings = Settings::new(&database, &topics)
             .halting()
@@ -201,7 +205,7 @@ impl Fixture {
         self.database.wait_confirmed(wal_end).await;
         assert_eq!(self.seen.orders, self.rows);
         assert_eq!(self.database.walsender().await.unwrap().pid, walsender_pid);
-        assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
+        assert_eq!(relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await, 0.0);
         assert_memory_bounded(relay);
     }
 }
@@ -216,7 +220,9 @@ fn assert_memory_bounded(relay: &Relay) {
 struct SeenEvents {
     /// Maps each key of the large transaction to the row number that must arrive next.
     next_number_by_key: HashMap<u64, u64>,
+    /// The number of distinct rows of the large transaction.
     orders: u64,
+    /// The number of distinct payments. They are numbered from 0, so this is also the number that must arrive next.
     payments: u64,
 }
 
@@ -233,6 +239,7 @@ impl SeenEvents {
 
         let key = n % KEY_COUNT;
         assert_eq!(record.key.as_deref(), Some(key.to_string().as_bytes()));
+        // The rows of a key have the numbers `key`, `key + KEY_COUNT`, and so on.
         let next = self.next_number_by_key.entry(key).or_insert(key);
         assert!(n <= *next, "row {n} instead of {next}");
         if n == *next {
@@ -250,8 +257,8 @@ pub(super) struct BackgroundWriter {
 }
 
 impl BackgroundWriter {
-    /// The writer slows down after this many rows. They share one key, so on a busy machine RabbitMQ would confirm them more
-    /// slowly than they are written.
+    /// Except in a soak run, the writer slows down after this many rows, for the sake of the RabbitMQ test. The rows share one key
+    /// and are sent in order, so on a busy machine the relay could not deliver them as fast as they are written.
     const FULL_PACE_ROWS: u64 = 1000;
 
     pub(super) fn start(sql: Sql) -> Self {

@@ -24,6 +24,7 @@ async fn a_late_row_is_sent_and_delays_no_other(server: Server) {
         let late_writer = outbox.database.connect().await;
         late_writer.run("BEGIN").await;
         late_writer.run(&insert_event_sql(first)).await;
+        // The arguments are the aggregate type, the key and the event's number. The late row has the key `a`.
         outbox.database.insert("order", "b", first + 1).await;
         reader.read_until("the row that was committed first", |all| {
             deduplicated_texts(all).contains(&&*payload_of(first + 1))
@@ -37,6 +38,7 @@ async fn a_late_row_is_sent_and_delays_no_other(server: Server) {
 
     assert!(relay.terminate().await.success());
     let sent = reader.read_to_end();
+    // Six events were written, and one of them was rolled back.
     assert_eq!(sent.len(), 5, "nothing is sent twice");
     let texts: HashSet<_> = deduplicated_texts(sent).into_iter().map(str::to_owned).collect();
     assert_eq!(texts, [0, 1, 2, 11, 12].map(payload_of).into());
@@ -47,6 +49,7 @@ async fn concurrent_writers_lose_and_reorder_nothing(server: Server) {
     let outbox = PolledOutbox::create(server, "a05w").await;
     let _relay = Relay::streaming(&outbox.settings).await;
     let writers = small_unless_soak(40, 200);
+    // Until it is stopped, each writer starts a transaction every 100 ms, with 1 to 3 rows for each aggregate that it touches.
     let workload = Workload {
         writers,
         aggregates: writers,

@@ -1,5 +1,8 @@
 //! Tests that after PostgreSQL has invalidated the slot and removed its WAL, the one command in the relay's fix recovers
 //! every undelivered event.
+//!
+//! A `Workload` writes random events, and returns their *history* when it is stopped. `judge_topics` compares that history with the
+//! records in Kafka. `small_unless_soak(a, b)` is `a`, or `b` in a long soak run.
 
 use crate::checker::{Report, Workload, judge_topics, read_all_committed};
 use crate::postgres::polling::kill_during_switch_to_slot;
@@ -10,6 +13,7 @@ use crate::support::{
 
 on_postgres!(a_lost_slot_is_recovered, a_lost_slot_is_recovered_without_an_xid_column);
 
+/// The backfill finds the unprocessed rows by their transaction ID in the column `xid`, and orders them by `seq`.
 async fn a_lost_slot_is_recovered(server: Server) {
     assert_lost_slot_is_recovered(
         server,
@@ -18,7 +22,8 @@ async fn a_lost_slot_is_recovered(server: Server) {
     .await;
 }
 
-/// Without an `xid` column, the relay must rely on `xmin`, which for some of the workload's rows is a subtransaction.
+/// Without an `xid` column, the backfill takes each row's transaction ID from the system column `xmin`. That is harder, because the
+/// workload uses savepoints, so some rows have the ID of a subtransaction.
 async fn a_lost_slot_is_recovered_without_an_xid_column(server: Server) {
     assert_lost_slot_is_recovered(server, "seq bigserial").await;
 }
@@ -28,11 +33,11 @@ async fn a_lost_slot_is_recovered_without_an_xid_column(server: Server) {
 async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     let limits = [("max_slot_wal_keep_size", "1MB"), ("max_wal_size", "32MB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
-    let database = Database::create_on(&postgres.cluster(), "a02").await;
+    let database = Database::create_on(&postgres.cluster(), /* name hint */ "a02").await;
     database.create_outbox().await;
     let sql = database.sql();
     sql.run(&format!("ALTER TABLE outbox ADD COLUMN {extra_columns}")).await;
-    let topics = Topics::new(&kafka_brokers(), "a02");
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a02");
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
 
@@ -49,7 +54,7 @@ async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     sql.run("CHECKPOINT").await;
 
     // The relay refuses to start. Its fix has exactly one command in backticks.
-    let refusal = Refusal::from_run(&settings, &[]).await;
+    let refusal = Refusal::from_run(&settings, /* arguments */ &[]).await;
     let exit_code = 1;
     let refusal = refusal.assert_error(
         exit_code,
@@ -57,6 +62,8 @@ async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     );
     let [recover] = &code_spans(&refusal.fix)[..] else { panic!("{refusal:?}") };
     Relay::run_command_line(&settings, recover);
+    // After `recover`, a relay reads the missed rows from the table and switches to a new slot. Start and kill relays in each phase
+    // of that switch.
     let kills = small_unless_soak(5, 12);
     kill_during_switch_to_slot(&settings, &mut reader, kills).await;
 

@@ -1,5 +1,9 @@
 //! Tests the preflight checks on a server that is not ready for a relay. The relay exits with an error and a fix if the
 //! cause needs an administrator, and waits if the cause may be temporary.
+//!
+//! The relay's role, slot and publication are named after the test's database. `Settings::bare` configures no slot, so such a relay
+//! creates a temporary one. `Refusal::from_run` runs a relay that must exit with an error, and `code_spans` returns the parts of its
+//! fix that are between backticks.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +23,7 @@ on_postgres!(
 
 /// Each case breaks the role, a grant or the publication, and then runs the SQL that the relay prints as the fix.
 async fn missing_privileges_and_wrong_publications_are_refused_with_working_fixes(server: Server) {
-    let database = Database::create(server, "a34").await;
+    let database = Database::create(server, /* name hint */ "a34").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
@@ -36,7 +40,9 @@ async fn missing_privileges_and_wrong_publications_are_refused_with_working_fixe
     ] {
         database.sql().run(&breaking_sql).await;
         // The relay must exit with code 1, and with an error that contains the given words.
-        let refusal = Refusal::from_run(&settings, &[]).await.assert_error(1, &words);
+        let refusal = Refusal::from_run(&settings, /* arguments */ &[])
+            .await
+            .assert_error(/* exit code */ 1, &words);
         for sql in code_spans(&refusal.fix) {
             database.sql().run(&sql).await;
         }
@@ -48,8 +54,8 @@ async fn missing_privileges_and_wrong_publications_are_refused_with_working_fixe
 
 /// The slot belongs to another database, uses another plugin, is physical, or is missing. No slot is created or dropped.
 async fn unusable_slots_are_refused_and_left_alone(server: Server) {
-    let database = Database::create(server, "a34").await;
-    let other_database = Database::create(server, "a34else").await;
+    let database = Database::create(server, /* name hint */ "a34").await;
+    let other_database = Database::create(server, /* name hint */ "a34else").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database);
     Relay::init(&settings, &database.admin_url());
@@ -71,7 +77,8 @@ async fn unusable_slots_are_refused_and_left_alone(server: Server) {
         (format!("{name}_none"), vec!["does not exist"]),
     ] {
         let settings = settings.clone().with("source.postgres.slot", slot.as_str());
-        let refusal = Refusal::from_run(&settings, &[]).await.assert_error(1, &words);
+        let refusal =
+            Refusal::from_run(&settings, &[]).await.assert_error(/* exit code */ 1, &words);
         assert!(!refusal.fix.is_empty(), "{refusal:?}");
     }
     assert_eq!(slot_names(database.sql()).await, slots_before);
@@ -80,7 +87,7 @@ async fn unusable_slots_are_refused_and_left_alone(server: Server) {
     database.sql().value(&format!("SELECT pg_drop_replication_slot('{physical}')")).await;
 }
 
-/// The four cases share one private server, which allows only one slot and one walsender.
+/// The four `assert_*` functions below share one private server, which allows only one slot and one walsender.
 async fn exhausted_server_limits_are_awaited_and_wrong_settings_are_refused(server: Server) {
     let limits = [("max_replication_slots", "1"), ("max_wal_senders", "1")];
     let postgres = PrivatePostgres::start(server, &limits).await;
@@ -150,7 +157,8 @@ async fn assert_refused_without_hba_entry(
     database.sql().run("SELECT pg_reload_conf()").await;
 
     let words = ["28000", "pg_hba.conf"];
-    let refusal = Refusal::from_run(settings, &[]).await.assert_error(1, &words);
+    let refusal =
+        Refusal::from_run(settings, &[]).await.assert_error(/* exit code */ 1, &words);
     for part in ["pg_hba.conf", database.name(), "pg_reload_conf"] {
         assert!(refusal.fix.contains(part), "{refusal:?}");
     }
@@ -166,8 +174,10 @@ async fn assert_refused_as_synchronous_standby(database: &Database, settings: &S
     let sql = database.sql();
     sql.alter_system("synchronous_standby_names", "*").await;
     wait_until("the setting", async || (sql.value(show_setting).await? == "*").then_some(())).await;
+    // `pgoutbox:orders` is the relay's `application_name`, which the wildcard matches.
     let words = ["`synchronous_standby_names`", "`*`", "pgoutbox:orders"];
-    let refusal = Refusal::from_run(settings, &[]).await.assert_error(1, &words);
+    let refusal =
+        Refusal::from_run(settings, &[]).await.assert_error(/* exit code */ 1, &words);
     assert!(refusal.fix.contains("ALTER SYSTEM SET synchronous_standby_names"), "{refusal:?}");
 
     sql.run("ALTER SYSTEM RESET synchronous_standby_names").await;
@@ -181,7 +191,7 @@ async fn assert_refused_as_synchronous_standby(database: &Database, settings: &S
 /// The relay waits for a server in recovery instead of exiting, because after a failover the address may point to the
 /// new primary before it is promoted.
 async fn a_relay_waits_until_a_standby_server_is_promoted(server: Server) {
-    let primary = PrivatePostgres::start(server, &[]).await;
+    let primary = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&primary.cluster(), "a34").await;
     database.create_outbox().await;
     let settings =

@@ -2,6 +2,8 @@
 //!
 //! The relay is configured to halt instead of parking. An oversized event must hold back the later events of its key, and
 //! no others, until an operator skips it or raises the limit. The tests write each event as `(number, key, size)`.
+//!
+//! A string such as `a10a` is only a label in the names of the test's database and topics.
 
 use serde_json::Value;
 
@@ -54,10 +56,14 @@ async fn an_oversized_event_holds_its_key_until_it_is_skipped(server: Server) {
     fixture.assert_delivered(KEY, &[1, 3, 6]);
     fixture.assert_delivered(OTHER_KEY, &[4, 5]);
     fixture.wait_all_confirmed().await;
-    assert_eq!(fixture.relay.metric("pgoutbox_events_skipped_total", &[]).await, Some(1.0));
+    assert_eq!(
+        fixture.relay.metric("pgoutbox_events_skipped_total", /* labels */ &[]).await,
+        Some(1.0)
+    );
 }
 
-/// The key is also held if the producer has had no acknowledgement yet, and so knows nothing about what the topic accepts.
+/// The oversized event is the very first that the relay sends to its partition. The next event of its key must wait in that case
+/// too.
 async fn an_oversized_first_event_of_a_producer_holds_its_key(server: Server) {
     let mut fixture = Fixture::start(server, "a10b", &TOPIC_SIZE_LIMIT).await;
     fixture.commit(&[(1, KEY, BIG_BYTES)]).await;
@@ -75,7 +81,8 @@ async fn an_oversized_first_event_of_a_producer_holds_its_key(server: Server) {
 /// and must not lose or reorder their neighbors. The other key's events are numbered from 1001.
 async fn oversized_events_are_singled_out_from_their_batch(server: Server) {
     let mut fixture = Fixture::start(server, "a10c", &TOPIC_SIZE_LIMIT).await;
-    // Once a partition has acknowledged an event, the relay sends its later events without waiting for each one.
+    // Deliver one event per key first. After a partition's first acknowledgement, the relay no longer waits for each event, so the
+    // following events share batches.
     fixture.commit(&[(1, KEY, SMALL_BYTES), (1001, OTHER_KEY, SMALL_BYTES)]).await;
     fixture.assert_delivered(KEY, &[1]);
     let size = |n| if n == 50 || n == 70 { BIG_BYTES } else { SMALL_BYTES };
@@ -157,8 +164,8 @@ impl Fixture {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
-        // The topic has four partitions and one replica.
-        topics.create("order", 4, 1, topic_config).await;
+        topics.create("order", /* partitions */ 4, /* replicas */ 1, topic_config).await;
+        // Short waits limit the backoff between retries to 3 s, so that the relay soon notices a raised limit.
         let settings = Settings::new(&database, &topics)
             .halting()
             .with_short_waits()
@@ -188,7 +195,8 @@ impl Fixture {
     /// One error line in the log must name the event and its topic, and contain all of `words`.
     async fn assert_halted_by(&mut self, n: u32, words: &[&str]) {
         let id = self.event_id(n).await;
-        // The state alone is not enough, because the relay may still be halted by an earlier event.
+        // The state alone is not enough, because the relay may still be halted by an earlier event. The status lists halted events
+        // under `parked.obstacles`, although they are not parked.
         let is_halted_by_event = |status: &Value| {
             status["state"] == "halted" && status["parked"]["obstacles"][0]["event"] == *id
         };
@@ -215,7 +223,7 @@ impl Fixture {
         let end = self.database.commit_end_lsns().await[0];
         // The check is repeated until the relay has sent three more status updates to the server.
         self.database
-            .check_during_status_updates(3, async |_| {
+            .check_during_status_updates(/* count */ 3, async |_| {
                 let confirmed = self.database.confirmed().await.unwrap();
                 assert!(confirmed < end, "{confirmed} was confirmed, the event ends at {end}");
             })

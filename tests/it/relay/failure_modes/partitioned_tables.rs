@@ -48,6 +48,7 @@ async fn rows_of_every_partition_are_delivered_once(server: Server) {
 async fn a_publication_without_the_root_option_is_refused_and_loses_nothing(server: Server) {
     let fixture = Fixture::new(server).await;
     fixture.init();
+    // The publication is named after the database.
     let name = fixture.database.name();
     let disable_option =
         format!("ALTER PUBLICATION {name} SET (publish_via_partition_root = false)");
@@ -58,7 +59,10 @@ async fn a_publication_without_the_root_option_is_refused_and_loses_nothing(serv
 
     let words = ["outbox", "publish_via_partition_root"];
     // The relay must exit with code 1, and with an error that contains the given words.
-    let refusal = Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &words);
+    let refusal = Refusal::from_run(&fixture.settings, /* arguments */ &[])
+        .await
+        .assert_error(/* exit code */ 1, &words);
+    // The fix's first text between backticks is the statement that enables the option.
     let fix_sql = &code_spans(&refusal.fix)[0];
     fixture.database.sql().run(fix_sql).await;
     fixture.insert("outbox", "2026-02-16", 3).await;
@@ -74,11 +78,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new(server: Server) -> Self {
-        let database = Database::create(server, "a19").await;
+        let database = Database::create(server, /* name hint */ "a19").await;
         database.sql().run(CREATE_OUTBOX_SQL).await;
-        let topics = Topics::new(&kafka_brokers(), "a19");
-        // The topic has 1 partition and a replication factor of 1.
-        topics.create("order", 1, 1, &[]).await;
+        let topics = Topics::new(&kafka_brokers(), /* name hint */ "a19");
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings =
             Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
         Self { settings, topics, database }

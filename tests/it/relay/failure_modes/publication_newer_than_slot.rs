@@ -60,9 +60,10 @@ async fn the_first_fix_backfills_the_undecodable_events(server: Server) {
     relay.wait_state("halted").await;
     Relay::run_command_line(&fixture.settings, &fixture.fix_commands(&relay).await[0]);
     relay.wait_state("streaming").await;
-    fixture.database.insert("order", "a", 2).await;
+    fixture.database.insert("order", "a", /* event number */ 2).await;
     fixture.assert_delivered(&[1, 2]);
 
+    // The backfilled record has the ID of its row.
     let id_query = "SELECT id FROM outbox WHERE payload = '{\"n\": 1}'";
     let id = fixture.database.sql().value(id_query).await;
     let mut reader = Reader::new(&fixture.topics);
@@ -98,6 +99,7 @@ async fn a_recreated_publication_halts_after_the_earlier_events(server: Server) 
     let mut relay = Relay::start(&fixture.settings);
     relay.wait_state("halted").await;
     fixture.assert_delivered(&[1]);
+    // The first attempt and two retries each log a halt. None of them may confirm or deliver anything after event 1.
     wait_until("two tries more", async || (halt_times(&relay).len() >= 3).then_some(())).await;
     let confirmed = fixture.database.confirmed().await.unwrap();
     assert!(confirmed < gap_end, "{confirmed}");
@@ -155,10 +157,10 @@ impl Fixture {
         let name_hint = "a12";
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
+        // `create_outbox` has also created a publication.
         database.sql().run(&format!("DROP PUBLICATION {}", database.name())).await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
-        // The topic has one partition and one replica.
-        topics.create("order", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings =
             Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
         Self { settings, topics, database }
@@ -194,6 +196,7 @@ impl Fixture {
     /// Returns the two commands in the halted relay's fix. The first backfills the gap, and the second skips it.
     async fn fix_commands(&self, relay: &Relay) -> [String; 2] {
         let status = relay.status().await.unwrap();
+        // The commands are the parts of the fix between backticks.
         code_spans(status["fix"].as_str().unwrap()).try_into().unwrap()
     }
 

@@ -37,11 +37,12 @@ impl Fixture {
         queue_kind: QueueKind,
         adjust_settings: impl FnOnce(Settings) -> Settings,
     ) -> Self {
+        // Each RabbitMQ version is tested together with one PostgreSQL version.
         let database = Database::create(version.postgres(), "rabbit").await;
         database.create_outbox().await;
-        rabbit.create_exchange(EXCHANGE, "direct", json!({}));
-        rabbit.create_queue("order", queue_kind, json!({}));
-        rabbit.bind(EXCHANGE, "order", "order");
+        rabbit.create_exchange(EXCHANGE, "direct", /* arguments */ json!({}));
+        rabbit.create_queue("order", queue_kind, /* arguments */ json!({}));
+        rabbit.bind(EXCHANGE, "order", /* routing key */ "order");
         let settings = adjust_settings(Settings::rabbit(&database, &rabbit));
         Relay::init(&settings, &database.admin_url());
         // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
@@ -72,7 +73,8 @@ fn deduplicated(messages: &[Message]) -> Vec<&Message> {
     messages.iter().filter(|message| seen.insert(message.id())).collect()
 }
 
-/// Asserts that there are `event_count` distinct messages, and that the event numbers of each key increase.
+/// Asserts that there are `event_count` distinct messages, and that the event numbers of each key increase. An event's key must be
+/// its number modulo 100, as in [`Fixture::write_padded_events`].
 fn assert_in_order(messages: &[Message], event_count: usize) {
     let mut last_number_by_key = HashMap::new();
     let distinct = deduplicated(messages);

@@ -1,4 +1,6 @@
 //! Tests a relay that is repeatedly killed with SIGKILL under load.
+//!
+//! A `Workload` writes random events from several connections, and returns their *history* when it is stopped.
 
 use std::collections::HashSet;
 
@@ -12,19 +14,21 @@ use crate::support::{
 // This registers the test in the quick suite, which `make test` runs.
 in_fast_suite!(crashes_lose_nothing_and_cause_only_bounded_identical_duplicates);
 
+/// Returns 8, or 20 in the long soak run.
 fn kill_count() -> usize {
     small_unless_soak(8, 20)
 }
 
-/// The relay's limit on unsettled events, which bounds the duplicates after a crash. It exceeds what the workload writes
-/// between two status updates, because the events that settled after the last update are redelivered too.
+/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats the unsettled events, and also
+/// those that were settled but not yet confirmed. This size is therefore well above what the workload writes between two status
+/// updates.
 const WINDOW_EVENTS: usize = 1000;
 
 /// No event is lost or reordered. Duplicates are byte-identical to their originals, and the window bounds their number.
 async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server: Server) {
-    let database = Database::create(server, "a03").await;
+    let database = Database::create(server, /* name hint */ "a03").await;
     database.create_outbox().await;
-    let topics = Topics::new(&kafka_brokers(), "a03");
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a03");
     let settings =
         Settings::new(&database, &topics).with("source.postgres.window.events", WINDOW_EVENTS);
     Relay::init(&settings, &database.admin_url());
@@ -38,7 +42,7 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
         let more = rand::rng().random_range(0..300);
         reader.read_count(reader.records().len() + more);
         if kill == kill_count() {
-            // The bound on duplicates holds only for a relay that has caught up, so the last one does that first.
+            // The bound on duplicates holds only for a relay that has caught up, so wait for that before the last kill.
             let end = database.wal_end().await;
             database.wait_confirmed(end).await;
         }
@@ -53,7 +57,8 @@ async fn crashes_lose_nothing_and_cause_only_bounded_identical_duplicates(server
     judge_topics(&history, records, &topics).assert_clean();
 
     let duplicates = count_duplicates_from(records, records_before_restart);
-    // Only whole transactions are confirmed, so allow one more, with the rows of up to three aggregates.
+    // Only whole transactions are confirmed, so the duplicates may exceed the window by one transaction. A transaction of the
+    // workload writes to at most three aggregates.
     let max_rows_per_aggregate = workload.rows.end();
     let bound = WINDOW_EVENTS + 3 * max_rows_per_aggregate;
     assert!(duplicates <= bound, "{duplicates} records were sent again, more than {bound}");

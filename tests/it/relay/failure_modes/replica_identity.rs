@@ -1,6 +1,9 @@
 //! Tests that the application can still update and delete the rows of an outbox that has no primary key.
 //!
 //! PostgreSQL refuses those statements if a publication includes them and the table has no replica identity.
+//!
+//! `database.insert` commits an event with the payload `{"n": <event number>}`. The relay uses the publication that is named after
+//! its database.
 
 use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, code_spans, deduplicated_texts,
@@ -24,17 +27,16 @@ const UPDATE_AND_DELETE_ROWS: &str = "
 
 /// The publication that `init` creates has only inserts, so updates and deletes work with any replica identity.
 async fn the_publication_of_init_needs_no_replica_identity(server: Server) {
-    let database = Database::create(server, "a11").await;
+    let database = Database::create(server, /* name hint */ "a11").await;
     database.sql().run(CREATE_OUTBOX_WITHOUT_KEY).await;
-    let topics = Topics::new(&kafka_brokers(), "a11");
-    // The topic has one partition and one replica.
-    topics.create("order", 1, 1, &[]).await;
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a11");
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());
     let _relay = Relay::streaming(&settings).await;
 
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     database.sql().run(UPDATE_AND_DELETE_ROWS).await;
     database.sql().run("ALTER TABLE outbox REPLICA IDENTITY NOTHING").await;
     database.insert("order", "a", 2).await;

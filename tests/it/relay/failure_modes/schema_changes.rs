@@ -7,22 +7,22 @@ on_postgres!(each_row_is_decoded_with_the_columns_it_was_written_with);
 /// Six events are written between changes to the table while no relay runs. The payload column is renamed before the
 /// sixth, so the relay delivers five events and halts until its configuration has the new name.
 async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server) {
-    let database = Database::create(server, "a20").await;
+    let database = Database::create(server, /* name hint */ "a20").await;
     database.create_outbox().await;
-    let topics = Topics::new(&kafka_brokers(), "a20");
-    // The topic has 1 partition and a replication factor of 1.
-    topics.create("order", 1, 1, &[]).await;
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a20");
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings = Settings::new(&database, &topics)
         .with("routes.0.headers", serde_json::json!({"tenant": "${tenant}"}))
         .with("source.postgres.wal_sender_timeout", "2s");
-    // The column `tenant` does not exist yet, so run `init` without the header, which does not affect what it creates.
+    // The header refers to the column `tenant`, which does not exist yet, so run `init` with settings that lack the header. `init`
+    // creates the same objects either way.
     Relay::init(&Settings::new(&database, &topics), &database.admin_url());
 
     // The witness slot is a second slot, from which the test reads the end LSN of each transaction.
     database.create_witness_slot().await;
     let sql = database.sql();
-    // The last argument of `insert` is the event's number, which becomes `n` in its payload.
-    database.insert("order", "a", 1).await;
+    // `insert` writes an event of the type `happened`, with its number as `n` in the payload.
+    database.insert("order", "a", /* event number */ 1).await;
     sql.run("ALTER TABLE outbox ADD COLUMN tenant text DEFAULT 't0'").await;
     database.insert("order", "a", 2).await;
     sql.run("BEGIN").await;
@@ -36,7 +36,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     let sixth = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
                  VALUES ('order', 'a', 'happened', '{\"n\": 6}')";
     sql.run(sixth).await;
-    // Events 3 and 4 share a transaction.
+    // The six events have five commits, because events 3 and 4 share a transaction. Transactions with only DDL are not listed.
     let [_, _, _, fifth_event_end, sixth_event_end] = database.commit_end_lsns().await[..] else {
         panic!("five commits")
     };

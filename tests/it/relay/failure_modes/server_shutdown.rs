@@ -17,14 +17,14 @@ on_postgres!(
     a_fast_shutdown_completes_while_the_broker_hangs
 );
 
-/// The relay also resumes after the server restarts.
+/// A fast shutdown must complete while the relay has nothing in flight, and the relay must resume after the server restarts.
 async fn a_fast_shutdown_completes_when_every_event_is_acknowledged(server: Server) {
     // Here and below, a string such as "a29a" is only a label for the names of the test's topics or database.
     let topics = Topics::new(&kafka_brokers(), "a29a");
     let mut fixture = Fixture::start(server, topics).await;
     fixture.write_event(1).await;
     Reader::new(&fixture.topics).read_count(1);
-    // Make the WAL end with a change that is unrelated to the outbox.
+    // Make the WAL end with a change that is unrelated to the outbox. The relay must not make the shutdown wait for that either.
     fixture.database.sql().run("CREATE TABLE busy (x int)").await;
 
     fixture.stop_fast();
@@ -33,7 +33,7 @@ async fn a_fast_shutdown_completes_when_every_event_is_acknowledged(server: Serv
     fixture.assert_delivered_through(2).await;
 }
 
-/// A smart shutdown waits for ordinary connections without notifying them, so the relay must close its own unprompted.
+/// A smart shutdown waits for ordinary connections without notifying them, so the relay must detect it and disconnect.
 async fn a_smart_shutdown_does_not_hang_on_the_relay(server: Server) {
     let topics = Topics::new(&kafka_brokers(), "a29s");
     let mut fixture = Fixture::start(server, topics).await;
@@ -55,22 +55,22 @@ async fn a_terminated_guard_connection_is_not_mistaken_for_a_shutdown(server: Se
     let walsender_pid = fixture.database.walsender().await.unwrap().pid;
 
     for n in 1..=3 {
-        let guard_pid = fixture.wait_for_guard_except(None).await;
+        let guard_pid = fixture.wait_for_guard_except(/* ignored_pid */ None).await;
         let terminate = format!("SELECT pg_terminate_backend({guard_pid})");
         fixture.database.sql().run(&terminate).await;
         fixture.wait_for_guard_except(Some(guard_pid)).await;
         fixture.write_event(n).await;
     }
 
-    // A relay that assumed a shutdown would disconnect within these eight status updates.
+    // A relay that assumed a shutdown would disconnect, so watch it for eight status updates, which span two `wal_sender_timeout`s.
     fixture
         .database
-        .check_during_status_updates(8, async |walsender| {
+        .check_during_status_updates(/* count */ 8, async |walsender| {
             assert_eq!(walsender.pid, walsender_pid, "the stream was given up");
         })
         .await;
     fixture.assert_delivered_through(3).await;
-    assert_eq!(fixture.relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
+    assert_eq!(fixture.relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await, 0.0);
 }
 
 /// The server stops although the relay cannot confirm its events, and they are all delivered once the broker resumes.
@@ -118,11 +118,10 @@ struct Fixture {
 
 impl Fixture {
     async fn start(server: Server, topics: Topics) -> Self {
-        let postgres = PrivatePostgres::start(server, &[]).await;
+        let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
         let database = Database::create_on(&postgres.cluster(), "a29").await;
         database.create_outbox().await;
-        // The topic has 1 partition and a replication factor of 1.
-        topics.create("order", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.wal_sender_timeout", "2s")
             .with("source.postgres.window", serde_json::json!({"bytes": "1MiB"}));
@@ -165,9 +164,10 @@ impl Fixture {
 
         let mut sent = Lsn::ZERO;
         wait_until("a relay that does not read", async || {
-            let before = std::mem::replace(&mut sent, self.database.walsender().await?.sent);
+            let previously_sent = sent;
+            sent = self.database.walsender().await?.sent;
             let is_blocked = self.database.sql().value(&blocked_query).await.is_some();
-            (is_blocked && before == sent).then_some(())
+            (is_blocked && previously_sent == sent).then_some(())
         })
         .await;
     }
@@ -196,7 +196,7 @@ impl Fixture {
     async fn assert_not_confirmed(&self, end: Lsn) {
         let database = &self.database;
         database
-            .check_during_status_updates(3, async |_| {
+            .check_during_status_updates(/* count */ 3, async |_| {
                 let confirmed = database.confirmed().await.unwrap();
                 assert!(confirmed < end, "{confirmed} was confirmed, the event ends at {end}");
             })

@@ -18,8 +18,8 @@ on_postgres!(
 /// The SQLSTATE with which PostgreSQL refuses a slot that is already active.
 const OBJECT_IN_USE: &str = "55006";
 
-/// How long the server keeps the connection of a silent holder. The second relay must start and stand by before that, and
-/// the holder may already have been silent for a quarter of this time when it is stopped.
+/// How long the server keeps the connection of a silent holder. The second relay must have started and become a standby before this
+/// expires. It has at least 15 s for that, because the holder sends a status update every 5 s until it is suspended.
 const WAL_SENDER_TIMEOUT: &str = "20s";
 
 /// The second instance stands by and reports ready. It takes over once the server times out the first one's connection.
@@ -55,6 +55,7 @@ async fn a_standby_takes_over_from_a_dead_relay_behind_a_network_partition(serve
     fixture.insert_event(1).await;
     let holder_pid = fixture.database.walsender().await.unwrap().pid;
 
+    // The frozen proxy keeps the server's connection open, but forwards nothing.
     proxy.freeze();
     first.kill();
     let mut second = Relay::start(&fixture.second_instance_settings());
@@ -70,7 +71,7 @@ async fn a_standby_takes_over_from_a_dead_relay_behind_a_network_partition(serve
 async fn a_standby_reports_a_silent_holder_as_blocking(server: Server) {
     let mut fixture = Fixture::new(server, "a06d").await;
     fixture.settings = fixture.settings.with("source.postgres.wal_sender_timeout", "10m");
-    // The relay needs this role to see when the holder last sent a status update.
+    // The relay's role, which is named after the database, needs `pg_monitor` to see when the holder last sent a status update.
     let grant = format!("GRANT pg_monitor TO {}", fixture.database.name());
     fixture.database.sql().run(&grant).await;
     let first = Relay::streaming(&fixture.settings).await;
@@ -131,8 +132,7 @@ impl Fixture {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
-        // The topic has one partition and one replica.
-        topics.create("order", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.wal_sender_timeout", WAL_SENDER_TIMEOUT);
         Relay::init(&settings, &database.admin_url());

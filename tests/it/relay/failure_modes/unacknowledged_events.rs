@@ -18,7 +18,8 @@ async fn nothing_is_confirmed_until_the_broker_acknowledges_it(server: Server) {
     let alerts = AlertWatcher::new().await;
     // Alert on the metric `sinks_blocked`, with its default options.
     let rules = [("sinks_blocked", json!({}))];
-    // One relay would park a rejected event, and the other would halt. An outage parks nothing, so both must behave alike.
+    // By default, a relay parks an event that the broker rejects permanently, whereas `halting` makes it halt. A lack of replicas is
+    // a temporary outage instead, so both relays must only wait.
     let mut default_relay = Fixture::start(server, &kafka, |settings| settings).await;
     let mut halting_relay = Fixture::start(server, &kafka, |settings| {
         alerts.configure_alerts(settings.halting(), &rules)
@@ -26,18 +27,19 @@ async fn nothing_is_confirmed_until_the_broker_acknowledges_it(server: Server) {
     .await;
 
     // Kill the broker with index 1, and wait until the cluster reports that one broker is left.
-    kafka.kill(1);
-    kafka.wait_ready(1).await;
+    kafka.kill(/* broker */ 1);
+    kafka.wait_ready(/* broker count */ 1).await;
     default_relay.insert_and_assert_blocked().await;
     halting_relay.insert_and_assert_blocked().await;
     let topic = halting_relay.topics.name("order");
+    // The alert must name the relay's sink, which is called `events`, the topic and the cause.
     let words = ["sink `events`", &topic, "in-sync replicas"];
     alerts.wait_for_alert("PgoutboxBrokerBlocked", &words).await;
 
     default_relay.topics.configure("order", &[("min.insync.replicas", "1")]).await;
     default_relay.assert_delivered_and_confirmed().await;
 
-    kafka.start_again(1).await;
+    kafka.start_again(/* broker */ 1).await;
     halting_relay.assert_delivered_and_confirmed().await;
     alerts.wait_until_resolved("PgoutboxBrokerBlocked").await;
 }
@@ -59,8 +61,14 @@ impl Fixture {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka.brokers(), name_hint);
-        // The topic has one partition and two replicas.
-        topics.create("order", 1, 2, &[("min.insync.replicas", "2")]).await;
+        topics
+            .create(
+                "order",
+                /* partitions */ 1,
+                /* replicas */ 2,
+                &[("min.insync.replicas", "2")],
+            )
+            .await;
         // The short timeout makes the relay send status updates often.
         let settings = Settings::new(&database, &topics);
         let settings = adjust_settings(settings.with("source.postgres.wal_sender_timeout", "2s"));
@@ -87,7 +95,7 @@ impl Fixture {
 
         // The slot must stay before the first event while the relay sends three more status updates.
         database
-            .check_during_status_updates(3, async |_| {
+            .check_during_status_updates(/* count */ 3, async |_| {
                 let confirmed = database.confirmed().await.unwrap();
                 assert!(
                     confirmed < first_commit_end,

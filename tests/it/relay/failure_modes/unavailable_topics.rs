@@ -1,5 +1,9 @@
 //! Tests Kafka topics that are missing, denied by an ACL, or reject an event's timestamp. The relay reports the cause,
 //! loses nothing, and keeps delivering to other topics. It resumes without a restart once the topic accepts events.
+//!
+//! `database.insert` takes an aggregate type, which selects the topic, a key and the event's number. `halting` makes a relay halt on
+//! a rejected event instead of parking it, and `with_short_waits` makes it retry sooner. A string such as `a14m` is only a label in
+//! the names of a test's database and topics.
 
 use serde_json::json;
 
@@ -27,7 +31,7 @@ async fn a_missing_or_denied_topic_halts_the_relay_until_it_is_writable(server: 
     let kafka = PrivateKafka::from_pool().await;
     let alerts = AlertWatcher::new().await;
     let mut missing = Fixture::new(server, &kafka, "a14m").await;
-    // The first relay also raises an alert while it is halted.
+    // The first relay also has the alert rule `halted`, with its default options.
     missing.settings = alerts.configure_alerts(missing.settings, &[("halted", json!({}))]);
     let mut hidden = Fixture::new(server, &kafka, "a14h").await.with_sasl_login(&kafka);
     let mut denied = Fixture::new(server, &kafka, "a14d").await.with_sasl_login(&kafka);
@@ -72,12 +76,18 @@ async fn the_fix_for_an_old_timestamp_names_the_topic_setting(server: Server) {
     let database = Database::create(server, "a14t").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a14t");
-    // The topic has 1 partition and a replication factor of 1.
-    topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "1")]).await;
+    topics
+        .create(
+            "order",
+            /* partitions */ 1,
+            /* replicas */ 1,
+            &[("message.timestamp.before.max.ms", "1")],
+        )
+        .await;
     let settings = Settings::new(&database, &topics).halting().with_short_waits();
     Relay::init(&settings, &database.admin_url());
 
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     database.insert("order", "a", 2).await;
     let mut relay = Relay::start(&settings);
     relay.wait_state("halted").await;
@@ -97,7 +107,14 @@ async fn events_with_future_timestamps_block_no_other_key(server: Server) {
     let database = Database::create(server, "a14f").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a14f");
-    topics.create("order", 1, 1, &[("message.timestamp.after.max.ms", "3600000")]).await;
+    topics
+        .create(
+            "order",
+            /* partitions */ 1,
+            /* replicas */ 1,
+            &[("message.timestamp.after.max.ms", "3600000")],
+        )
+        .await;
     let settings = Settings::new(&database, &topics)
         .with("routes.0.timestamp", json!({"column": "created_at"}));
     Relay::init(&settings, &database.admin_url());
@@ -110,14 +127,15 @@ async fn events_with_future_timestamps_block_no_other_key(server: Server) {
     database.sql().run(insert).await;
 
     let mut reader = Reader::new(&topics);
-    // An ASCII digit has the same parity as its value.
+    // A key is a decimal number. It is even if its last byte is even, because the ASCII code of `0` is 48.
     let has_even_key =
         |record: &Record| record.key.as_deref().unwrap().last().unwrap().is_multiple_of(2);
     assert!(reader.read_count(20).iter().all(has_even_key));
     let waiting = list_parked(&settings, &[]);
     assert!(waiting.iter().all(|it| it["code"] == "INVALID_TIMESTAMP"), "{waiting:?}");
     assert_eq!(waiting.len(), 20);
-    // Each rejection by the broker replaces the producer of all topics, so not every bad event may reach the broker.
+    // Each rejection by the broker makes the relay replace its producer, which disturbs all topics. The relay must therefore
+    // recognize most of the 20 bad events without sending them.
     let replaced = relay.log().matches("replacing the producer").count();
     assert!(replaced < 10, "{replaced}");
 
@@ -170,7 +188,7 @@ impl Fixture {
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka.brokers(), name_hint);
-        topics.create("order", 1, 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
         let settings = Settings::new(&database, &topics)
             .halting()
             .with("source.postgres.wal_sender_timeout", WAL_SENDER_TIMEOUT);
@@ -192,7 +210,7 @@ impl Fixture {
     }
 
     async fn create_invoice_topic(&self) {
-        self.topics.create("invoice", 1, 1, &[]).await;
+        self.topics.create("invoice", /* partitions */ 1, /* replicas */ 1, &[]).await;
     }
 
     async fn start_relay(&mut self) {
@@ -219,7 +237,7 @@ impl Fixture {
         assert!(reason.contains(&topic) && reason.contains(code), "{reason}");
         let (liveness_status, _body) = relay.get("/livez").await.unwrap();
         assert_eq!(liveness_status, 200);
-        assert_eq!(relay.metric("pgoutbox_sink_blocked", &[]).await, Some(1.0));
+        assert_eq!(relay.metric("pgoutbox_sink_blocked", /* labels */ &[]).await, Some(1.0));
 
         let order = self.topics.name("order");
         let records = self.reader.read_until("the orders", |records| {

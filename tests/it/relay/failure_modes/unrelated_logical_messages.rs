@@ -1,4 +1,7 @@
 //! Tests that heartbeats and other programs' logical messages produce no events, hide no events, and retain no WAL.
+//!
+//! A *heartbeat* is a logical message with the prefix `hb`, like those that other change data capture tools write to keep their
+//! slots moving. The first argument of `pg_logical_emit_message` says whether the message is transactional.
 
 use serde_json::json;
 
@@ -10,9 +13,10 @@ on_each_postgres!(unrelated_messages_neither_produce_nor_hide_events, heartbeats
 
 /// The last thing written before each restart is a non-transactional message, which must not cause a loss or a duplicate.
 async fn unrelated_messages_neither_produce_nor_hide_events(server: Server) {
-    // If any prefix is configured, the server sends all logical messages, whatever their prefix.
+    // Test a relay without and with a configured prefix. Only the latter asks for logical messages, and the server then sends all of
+    // them, whatever their prefix.
     for messages in [json!([]), json!([{"prefix": "outbox"}])] {
-        let database = Database::create(server, "a35").await;
+        let database = Database::create(server, /* name hint */ "a35").await;
         database.create_outbox().await;
         let settings = Settings::stdout(&database).with("source.postgres.messages", messages);
         Relay::init(&settings, &database.admin_url());
@@ -21,6 +25,7 @@ async fn unrelated_messages_neither_produce_nor_hide_events(server: Server) {
             let sql = database.sql();
             sql.run("BEGIN; SELECT pg_logical_emit_message(false, 'app', 'rolled back')").await;
             sql.run("SELECT pg_logical_emit_message(true, 'app', 'rolled back'); ROLLBACK").await;
+            // This commits an event of the key `a`, with the payload `{"n": n}`.
             database.insert("order", "a", n).await;
             sql.run("SELECT pg_logical_emit_message(false, 'hb', 'last')").await;
         };
@@ -50,7 +55,7 @@ async fn unrelated_messages_neither_produce_nor_hide_events(server: Server) {
 async fn heartbeats_retain_no_wal(server: Server) {
     let limits = [("min_wal_size", "32MB"), ("max_wal_size", "48MB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
-    let database = Database::create_on(&postgres.cluster(), "a35").await;
+    let database = Database::create_on(&postgres.cluster(), /* name hint */ "a35").await;
     database.create_outbox().await;
     let settings = Settings::stdout(&database).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());
@@ -61,7 +66,7 @@ async fn heartbeats_retain_no_wal(server: Server) {
     for _ in 0..small_unless_soak(12, 600) {
         emit_heartbeats(&database).await;
         database.sql().value("SELECT pg_switch_wal()").await;
-        database.check_during_status_updates(1, async |_| ()).await;
+        database.check_during_status_updates(/* count */ 1, async |_| ()).await;
     }
 
     wait_until("the WAL to be removed", async || {

@@ -2,6 +2,8 @@
 //! if the table is configured to halt on them.
 //!
 //! `database.insert` takes an aggregate type, an aggregate ID and the payload's number `n`. The event type is `happened`.
+//!
+//! The publication is named after the database.
 
 use serde_json::json;
 
@@ -18,7 +20,7 @@ on_postgres!(
 /// The publication includes every operation and an unrelated table. Only inserts into the outbox become events, even
 /// if the same transaction deletes the row, and the confirmed position passes every transaction.
 async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
-    let database = Database::create(server, "a13").await;
+    let database = Database::create(server, /* name hint */ "a13").await;
     database.create_outbox().await;
     let create_other_table =
         "CREATE TABLE other (id int PRIMARY KEY); INSERT INTO other VALUES (1)";
@@ -28,9 +30,8 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     let all_operations = "SET (publish = 'insert, update, delete, truncate')";
     database.sql().run(&format!("ALTER PUBLICATION {} {all_operations}", database.name())).await;
 
-    let topics = Topics::new(&kafka_brokers(), "a13");
-    // The topic has 1 partition and a replication factor of 1.
-    topics.create("order", 1, 1, &[]).await;
+    let topics = Topics::new(&kafka_brokers(), /* name hint */ "a13");
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());
@@ -38,7 +39,7 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
 
     let sql = database.sql();
     sql.run("BEGIN").await;
-    database.insert("order", "a", 1).await;
+    database.insert("order", "a", /* event number */ 1).await;
     sql.run("DELETE FROM outbox; COMMIT").await;
     database.insert("order", "a", 2).await;
 
@@ -66,6 +67,7 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
     // The relay warns only once, but counts every ignored change to the outbox.
     relay.wait_for_log(&["WARN", "update", "only inserts are events"]).await;
     assert_eq!(relay.log().matches("only inserts are events").count(), 1, "{}", relay.log());
+    // The outbox had two updates, a delete of each of the events 1 and 2, and one truncate. The update of `other` does not count.
     for (operation, count) in [("update", 2.0), ("delete", 2.0), ("truncate", 1.0)] {
         let label = format!("operation=\"{operation}\"");
         let ignored = relay.metric("pgoutbox_changes_ignored_total", &[&label]).await;
@@ -80,16 +82,16 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
     database.create_outbox().await;
     let sql = database.sql();
     let topics = Topics::new(&kafka_brokers(), "a13");
-    topics.create("order", 1, 1, &[]).await;
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let default_settings = Settings::new(&database, &topics);
     Relay::init(&default_settings, &database.admin_url());
 
     // The publication does not include updates yet, so `pgoutbox run` refuses to start, and exits with code 1.
     let policy = json!([{"table": "public.outbox", "on_update": "halt", "on_delete": "warn"}]);
     let settings = default_settings.with("source.postgres.tables", policy);
-    let refusal = Refusal::from_run(&settings, &[]).await;
+    let refusal = Refusal::from_run(&settings, /* arguments */ &[]).await;
     refusal.assert_error(
-        1,
+        /* exit code */ 1,
         &["does not publish the operation required by `on_update` of table `public.outbox`"],
     );
 
@@ -119,6 +121,7 @@ async fn an_update_halts_the_relay_if_on_update_is_halt(server: Server) {
         status["reason"].as_str().unwrap().contains("update on table `public.outbox`"),
         "{status}"
     );
+    // `init` has only altered the publication, so the relay must not report that its slot was recreated.
     assert!(!relay.log().contains("was recreated"), "{}", relay.log());
 
     // After a reload with a milder policy, the relay continues past the update.

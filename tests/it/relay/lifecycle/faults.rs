@@ -2,6 +2,9 @@
 //!
 //! The fixture has an initialized outbox and a topic with one partition, and writes events by their numbers. A [`Workload`]
 //! runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the records.
+//!
+//! `wait_metric` waits until the metric with the given name and labels has the given value. The relay's Kafka sink is named
+//! `events`. The strings passed when a fixture, a database or topics are created only become part of their names.
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -30,16 +33,17 @@ async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     let mut relay = Relay::streaming(&fixture.settings).await;
     fixture.write_events(1..=3).await;
     fixture.wait_all_confirmed().await;
-    assert_state_and_readiness(&relay, "streaming", 200).await;
+    assert_state_and_readiness(&relay, "streaming", /* HTTP status */ 200).await;
     wait_metric(&relay, "pgoutbox_sink_connected", &["sink=\"events\""], 1.0).await;
     let walsender_pid = fixture.database.walsender().await.unwrap().pid;
 
     kafka.kill(ONLY_BROKER);
     fixture.write_events(4..=6).await;
     relay.wait_state("blocked").await;
-    assert_state_and_readiness(&relay, "blocked", 503).await;
+    assert_state_and_readiness(&relay, "blocked", /* HTTP status */ 503).await;
     wait_metric(&relay, "pgoutbox_sink_connected", &["sink=\"events\""], 0.0).await;
     wait_metric(&relay, "pgoutbox_sink_blocked", &["sink=\"events\""], 1.0).await;
+    // Events 4 to 6 are unsettled.
     wait_metric(&relay, "pgoutbox_window_events", &[], 3.0).await;
 
     kafka.start_again(ONLY_BROKER).await;
@@ -49,16 +53,16 @@ async fn a_broker_outage_needs_no_restart_or_reconnect(server: Server) {
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=9));
     fixture.wait_all_confirmed().await;
     relay.wait_state("streaming").await;
-    assert_state_and_readiness(&relay, "streaming", 200).await;
+    assert_state_and_readiness(&relay, "streaming", /* HTTP status */ 200).await;
     wait_metric(&relay, "pgoutbox_sink_connected", &["sink=\"events\""], 1.0).await;
     wait_metric(&relay, "pgoutbox_sink_blocked", &["sink=\"events\""], 0.0).await;
     assert_eq!(fixture.database.walsender().await.unwrap().pid, walsender_pid);
-    assert_eq!(relay.counter("pgoutbox_reconnects_total", &[]).await, 0.0);
+    assert_eq!(relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await, 0.0);
 }
 
 /// The server stops in three different ways, each time while the relay is working through a backlog.
 async fn postgres_restarts_and_crashes_under_load_lose_nothing(server: Server) {
-    let mut postgres = PrivatePostgres::start(server, &[]).await;
+    let mut postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "restart").await;
     let mut fixture = Fixture::from_parts(database, Topics::new(&kafka_brokers(), "restart")).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -155,15 +159,16 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=300));
 }
 
-/// A broker whose registration has expired reports a cluster without brokers, after which librdkafka never reconnects.
-/// The sabotage puts the first producer into that state.
+/// A broker whose registration with the controller has expired can return metadata that lists no brokers. librdkafka then forgets
+/// all brokers and never reconnects. The sabotage puts the first producer into that state, so events arrive only if the relay
+/// replaces it.
 #[cfg(feature = "sabotage")]
 async fn a_producer_that_has_forgotten_its_brokers_is_replaced(server: Server) {
     let fixture = Fixture::new(server, "forgotten").await;
     // The second sink lets the relay start although its Kafka sink cannot connect.
     let settings = fixture.settings.clone().with("sinks.other", serde_json::json!({"stdout": {}}));
     let environment = [("PGOUTBOX_SABOTAGE", "forget_brokers")];
-    let _relay = Relay::start_with(&settings, &[], &environment);
+    let _relay = Relay::start_with(&settings, /* arguments */ &[], &environment);
     fixture.write_events(1..=3).await;
     fixture.wait_all_confirmed().await;
 }

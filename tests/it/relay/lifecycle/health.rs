@@ -1,4 +1,6 @@
 //! Tests what the health endpoints and the status report while a relay is starting or working through a backlog.
+//!
+//! The fixture has an initialized outbox, and the settings of a relay with the Kafka sink `events`.
 
 use pgoutbox::lsn::Lsn;
 use serde_json::json;
@@ -14,7 +16,7 @@ on_postgres!(
 /// While PostgreSQL or the broker is unreachable, `/readyz` fails with the cause. `/livez` succeeds, so that an
 /// orchestrator does not restart the relay.
 async fn a_relay_that_cannot_connect_is_live_but_not_ready(server: Server) {
-    let fixture = Fixture::new(server, "early").await;
+    let fixture = Fixture::new(server, /* name hint */ "early").await;
     let settings = || fixture.settings.clone().with_free_http_port();
     // Nothing listens on port 1.
     let no_server = fixture.database.relay_url_at(1);
@@ -41,6 +43,7 @@ async fn the_confirmed_position_in_the_status_advances_during_a_backlog(server: 
     const EVENTS: u32 = 100_000;
     let database = Database::create(server, "backlog").await;
     database.create_outbox().await;
+    // Replace the stdout sink, which is named `out`, with one that discards its events.
     let settings = Settings::stdout(&database).with("sinks.out", json!({"null": {}}));
     Relay::init(&settings, &database.admin_url());
     let start = database.confirmed().await.unwrap();
@@ -62,6 +65,8 @@ async fn the_confirmed_position_in_the_status_advances_during_a_backlog(server: 
         (confirmed > start).then_some(())
     })
     .await;
-    let delivered = relay.metric("pgoutbox_events_delivered_total", &[]).await.unwrap();
+    // The position must have advanced before the whole backlog was delivered.
+    let delivered =
+        relay.metric("pgoutbox_events_delivered_total", /* labels */ &[]).await.unwrap();
     assert!(delivered < f64::from(EVENTS), "only at the end");
 }

@@ -1,6 +1,8 @@
 //! Tests what the relay reports about its events in its metrics, its status and its trace-level log.
 //!
 //! The fixture writes numbered events of the type `happened`, which the Kafka sink `events` sends to the topic `order`.
+//!
+//! `wait_metric` waits until the metric with the given name and labels has the given value.
 
 use serde_json::json;
 
@@ -16,8 +18,11 @@ on_postgres!(
 /// commit, and the other since the row's creation time.
 async fn each_delivery_is_logged_at_trace_level_and_timed(server: Server) {
     let fixture = Fixture::new(server, "trace").await;
-    let mut relay =
-        Relay::start_with(&fixture.settings, &[], &[("PGOUTBOX_LOG", "pgoutbox::relay=trace")]);
+    let mut relay = Relay::start_with(
+        &fixture.settings,
+        /* arguments */ &[],
+        &[("PGOUTBOX_LOG", "pgoutbox::relay=trace")],
+    );
     relay.wait_state("streaming").await;
     fixture.write_events(1..=3).await;
     for histogram in ["pgoutbox_delivery_seconds_count", "pgoutbox_created_delivery_seconds_count"]
@@ -27,6 +32,7 @@ async fn each_delivery_is_logged_at_trace_level_and_timed(server: Server) {
 
     let id = fixture.database.event_id(1).await;
     let topic = fixture.topics.name("order");
+    // The log message of a delivery is `published`.
     let line = relay.wait_for_log(&["\"published\"", &id, &topic]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(line["event_type"], "happened");
@@ -55,6 +61,7 @@ async fn aggregate_and_event_types_do_not_become_metric_labels(server: Server) {
     let (_, text) = relay.get("/metrics").await.unwrap();
     let series: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
     assert!(series.len() < 200, "{text}");
+    // As a sample, look for one of the aggregate types and one of the event types.
     assert!(!series.iter().any(|line| line.contains("type9") || line.contains("Type9")), "{text}");
 }
 

@@ -1,4 +1,6 @@
 //! Tests that `max_rate` limits the number of events that the relay delivers per second.
+//!
+//! The fixture has an initialized outbox and a topic with one partition. `payloads` returns the payloads of the given event numbers.
 
 use serde_json::json;
 use tokio::time::Instant;
@@ -19,6 +21,7 @@ async fn a_backlog_is_delivered_no_faster_than_max_rate(server: Server) {
     fixture.write_events(1..=200).await;
     let started_at = Instant::now();
     let relay = Relay::start(&fixture.settings.clone().with("max_rate", json!(40)));
+    // The status field `blocked_by` explains why the oldest undelivered event is waiting.
     wait_until("the limit to be named", async || {
         let status = relay.status().await?;
         let reason = status["blocked_by"]["reason"].as_str()?;
@@ -27,7 +30,7 @@ async fn a_backlog_is_delivered_no_faster_than_max_rate(server: Server) {
     .await;
 
     wait_until("all events", async || {
-        let delivered = relay.metric("pgoutbox_events_delivered_total", &[]).await?;
+        let delivered = relay.metric("pgoutbox_events_delivered_total", /* labels */ &[]).await?;
         // The clock started before the relay, so a slow machine cannot make this assertion fail.
         let allowed = started_at.elapsed().as_secs_f64() * 40.0 + MAX_BURST_EVENTS;
         assert!(delivered <= allowed, "{delivered} events of at most {allowed}");

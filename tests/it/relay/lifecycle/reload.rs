@@ -3,6 +3,9 @@
 //!
 //! The fixture has an outbox for which `init` has run, and the topic `order`. `write_events` commits numbered events of one
 //! key. A workload's *history* lists its committed events, and `judge_topics` checks the records against it.
+//!
+//! `relay.reload` rewrites the configuration file and sends SIGHUP. `wait_metric` waits until the metric with the given name and
+//! labels has the given value. The relay's role is named after the database, and its initial password is `relay`.
 
 use std::fs;
 use std::net::TcpListener;
@@ -95,14 +98,15 @@ async fn a_reload_that_adds_a_missing_route_ends_the_halt(server: Server) {
     let fixture = Fixture::new(server, "mended").await;
     let orders = json!([{"match": {"aggregate_type": "order"}, "sink": "events",
         "topic": fixture.topics.name("order")}]);
+    // With `halting`, an unmatched event halts the relay instead of being parked.
     let orders_only = fixture.settings.clone().with("routes", orders).halting();
     let mut relay = Relay::streaming(&orders_only).await;
     fixture.write_events(1..=1).await;
     fixture.database.insert("payment", /* key */ "a", /* event number */ 2).await;
     relay.wait_state("halted").await;
 
-    // The topic has 1 partition and a replication factor of 1.
-    fixture.topics.create("payment", 1, 1, &[]).await;
+    fixture.topics.create("payment", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    // The fixture's own settings route every aggregate type to a topic of that name.
     relay.reload(&fixture.settings);
     wait_metric(&relay, "pgoutbox_reloads_total", APPLIED, 1.0).await;
     relay.wait_state("streaming").await;
@@ -112,8 +116,8 @@ async fn a_reload_that_adds_a_missing_route_ends_the_halt(server: Server) {
     assert_state_and_readiness(&relay, "streaming", /* HTTP status */ 200).await;
 }
 
-/// The shared broker creates topics on first use. The check before a reload creates none, so it must accept a missing
-/// topic, which the reloaded relay then creates as it would at startup.
+/// The test broker creates topics on first use. The check that precedes a reload does not trigger that, so it finds the new topic
+/// missing. It must accept the configuration nevertheless, and the broker creates the topic when the reloaded relay uses it.
 async fn a_reload_may_name_a_topic_that_the_brokers_create(server: Server) {
     let fixture = Fixture::new(server, "created").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -135,6 +139,7 @@ async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server
     fs::write(&file, "relay\n").unwrap();
     let password = format!("${{file:{}}}", file.display());
     let settings = fixture.settings.clone().with("source.postgres.password", password);
+    // Short waits make the relay retry its login at least every 3 s.
     let mut relay = Relay::streaming(&settings.with_short_waits()).await;
     fixture.write_events(1..=1).await;
     fixture.wait_all_confirmed().await;

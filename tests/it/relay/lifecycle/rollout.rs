@@ -74,6 +74,7 @@ async fn a_relay_whose_node_is_lost_is_replaced(server: Server) {
 async fn a_misconfigured_relay_never_becomes_ready_and_the_old_one_continues(server: Server) {
     let fixture = Fixture::new(server, "wrong").await;
     let old = start_ready_relay(&fixture.settings).await;
+    // Replace the password, which is `relay`.
     let url = fixture.database.relay_url().replace(":relay@", ":wrong@");
     // Invalid YAML gives exit code 2, and a wrong password exit code 1.
     let wrong = [
@@ -98,6 +99,7 @@ async fn a_misconfigured_relay_never_becomes_ready_and_the_old_one_continues(ser
 
 /// The new relay keeps running, because it could deliver to other topics, but it must not replace a working relay.
 async fn a_missing_topic_keeps_a_new_relay_from_getting_ready(server: Server) {
+    // Unlike the shared broker, a private one does not create topics automatically.
     let kafka = PrivateKafka::from_pool().await;
     let topics = Topics::new(&kafka.brokers(), "typo");
     let fixture = Fixture::from_parts(Database::create(server, "typo").await, topics).await;
@@ -119,17 +121,17 @@ async fn a_missing_topic_keeps_a_new_relay_from_getting_ready(server: Server) {
     fixture.wait_all_confirmed().await;
     assert_eq!(old.state().await.as_deref(), Some("streaming"));
 
-    // The topic has 1 partition and a replication factor of 1.
-    fixture.topics.create("missing", 1, 1, &[]).await;
+    fixture.topics.create("missing", /* partitions */ 1, /* replicas */ 1, &[]).await;
     new.wait_state("standby").await;
 }
 
 /// Starts a relay, and waits until it passes the chart's startup and readiness probes, polling them as the kubelet does.
 async fn start_ready_relay(settings: &Settings) -> Relay {
     let relay = Relay::start(&settings.clone().with_free_http_port());
-    let began = Instant::now();
+    let started_at = Instant::now();
     for probe in ["startupProbe", "readinessProbe"].map(Probe::from_chart) {
         let mut probe_timer = interval(probe.period);
+        // This fails the test if the probe does not succeed in time.
         with_stall_timeout("a relay that begins", async {
             loop {
                 probe_timer.tick().await;
@@ -140,13 +142,13 @@ async fn start_ready_relay(settings: &Settings) -> Relay {
         })
         .await;
     }
-    eprintln!("ready after {:?}", began.elapsed());
+    eprintln!("ready after {:?}", started_at.elapsed());
     relay
 }
 
 /// Waits until one of `relays` is streaming.
 async fn wait_for_takeover(relays: &[Relay]) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     wait_until("another relay to take over", async || {
         for relay in relays {
             if relay.state().await? == "streaming" {
@@ -156,5 +158,5 @@ async fn wait_for_takeover(relays: &[Relay]) {
         None
     })
     .await;
-    eprintln!("taken over after {:?}", began.elapsed());
+    eprintln!("taken over after {:?}", started_at.elapsed());
 }

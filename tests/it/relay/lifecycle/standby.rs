@@ -1,7 +1,10 @@
 //! Tests the handover between an active instance and a standby instance that share one slot.
 //!
 //! The fixture has an outbox and a topic with one partition. `assert_state_and_readiness` takes the expected state, and
-//! the HTTP status of `/readyz`. A metric is selected by its name and labels, of which these have none.
+//! the HTTP status of `/readyz`. `wait_metric` takes a metric's name, its labels (none here) and the value to wait for.
+//!
+//! `write_events` commits one event for each number. The gauge `pgoutbox_active` is 1 for the instance that holds the slot, and
+//! otherwise 0.
 
 use super::{Fixture, assert_state_and_readiness, payloads, wait_metric};
 use crate::support::{Reader, Relay, Server, deduplicated_texts};
@@ -46,6 +49,6 @@ async fn assert_standby(relay: &mut Relay, fixture: &Fixture) {
     let holder_pid = fixture.database.walsender().await.unwrap().pid.to_string();
     let status = relay.status().await.unwrap();
     assert!(status["holder"].as_str().unwrap().contains(&holder_pid), "{status}");
-    assert_eq!(relay.metric("pgoutbox_active", &[]).await, Some(0.0));
+    assert_eq!(relay.metric("pgoutbox_active", /* labels */ &[]).await, Some(0.0));
     assert_eq!(relay.metric("pgoutbox_source_connected", &[]).await, Some(0.0));
 }

@@ -2,6 +2,9 @@
 //! for acknowledgements, and confirms only what has been delivered.
 //!
 //! The fixture has an initialized outbox and its topic. `write_events` inserts the events with the given numbers, all of one key.
+//!
+//! A `Workload` writes random events, and returns their *history* when it is stopped. `judge_topics` compares that history with the
+//! records in Kafka.
 
 use std::time::Duration;
 
@@ -41,8 +44,8 @@ async fn a_stop_under_load_leaves_nothing_to_send_twice(server: Server) {
     assert_eq!(report.duplicates, 0);
 }
 
-/// The stopping relay finishes a transaction of 3,000 events. It may read the next transaction in the same batch as that
-/// commit, but does not send it, and so must not confirm it even though the server is idle.
+/// The relay is stopped within a transaction of 3,000 events, which it finishes. By then it may have read the next transaction too,
+/// but it does not send that one. It must therefore not confirm the end of the WAL, as it otherwise does when the server is idle.
 async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(server: Server) {
     let database = Database::create(server, "within").await;
     database.create_outbox().await;
@@ -57,6 +60,7 @@ async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(serve
         database.sql().run(&insert).await;
     }
 
+    // The rate limit and the small window keep the relay within the first transaction for about three seconds.
     let slow = settings.clone().with("max_rate", 1000);
     let mut relay = Relay::start(&slow.with("source.postgres.window", json!({"events": 10})));
     relay.wait_printed(1).await;
@@ -99,7 +103,7 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     let mut relay = Relay::streaming(&fixture.settings).await;
     kafka.signal(broker, "STOP");
     fixture.write_events(4..=4).await;
-    // Without an unacknowledged event, the relay would exit at once.
+    // Wait until the relay has read event 4, after the three redelivered ones. Without an unacknowledged event, it would exit at once.
     let has_read_all =
         |status: &Value| status["events_received"].as_u64().is_some_and(|count| count >= 4);
     relay.wait_status("the fourth event", has_read_all).await;
@@ -118,6 +122,7 @@ async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_si
     assert_eq!(deduplicated_texts(reader.records()), payloads(1..=4));
 }
 
+/// Waits until the relay has read exactly this many events from PostgreSQL.
 async fn wait_received(relay: &Relay, events: f64) {
     super::wait_metric(relay, "pgoutbox_events_received_total", &[], events).await;
 }
@@ -138,7 +143,8 @@ async fn a_stop_does_not_wait_for_a_transaction_that_cannot_be_read(server: Serv
     sql.run(insert).await;
     sql.run("COMMIT").await;
 
-    // The publication check may halt the relay before the transaction arrives.
+    // The relay's periodic catalog check can notice the renamed column, and halt before the transaction arrives. Waiting for event 1
+    // ensures that the relay is really within the transaction.
     wait_received(&relay, 1.0).await;
     relay.wait_state("halted").await;
     assert!(relay.terminate().await.success());

@@ -24,12 +24,13 @@ async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersi
 
     let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
     let policy_name = "full";
-    rabbit.set_policy(policy_name, "order", reject_all);
+    rabbit.set_policy(policy_name, /* queue */ "order", reject_all);
     let mut relay = Relay::streaming(&fixture.settings).await;
     for n in 0..ROWS {
+        // Each event has the key `a`, the payload `{"n": n}` and its own transaction.
         database.insert("order", "a", n).await;
     }
-    let ends = database.commit_end_lsns().await;
+    let commit_ends = database.commit_end_lsns().await;
 
     relay.wait_for_log(&["rejected", EXCHANGE, "routing key order"]).await;
     relay.wait_state("blocked").await;
@@ -44,16 +45,16 @@ async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersi
 
     // The check must keep holding while the relay sends three more status updates to the walsender.
     database
-        .check_during_status_updates(3, async |_| {
+        .check_during_status_updates(/* count */ 3, async |_| {
             let confirmed = database.confirmed().await.unwrap();
-            let end = ends[0];
+            let end = commit_ends[0];
             assert!(confirmed < end, "{confirmed} was confirmed, the first event ends at {end}");
         })
         .await;
     assert_eq!(rabbit.depth("order"), 0);
 
     rabbit.delete_policy(policy_name);
-    database.wait_confirmed(ends[ends.len() - 1]).await;
+    database.wait_confirmed(*commit_ends.last().unwrap()).await;
     relay.wait_state("streaming").await;
     let mut reader = RabbitReader::new(rabbit, &["order"]).await;
     let messages = reader.read_to_end().await;

@@ -1,5 +1,9 @@
 //! Tests that the relay keeps its replication connection and bounds its memory while RabbitMQ hangs for several times
 //! `wal_sender_timeout`. An idle relay keeps the connection too, whether RabbitMQ responds or not.
+//!
+//! The fixture has an initialized outbox, whose events go through the sink `tasks` to the queue `order`. `write_padded_events`
+//! commits one transaction with an event for each number. `check_during_status_updates` repeats a check until the relay has sent the
+//! given number of further status updates to PostgreSQL. A *soak run* is the long variant of the tests.
 
 use super::{Fixture, assert_in_order};
 use crate::support::{
@@ -22,7 +26,7 @@ const PADDING_BYTES: usize = 2000;
 
 async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion) {
     let broker = PrivateRabbit::from_pool(version).await;
-    let rabbit = Rabbit::create_on(broker.node(), "a07");
+    let rabbit = Rabbit::create_on(broker.node(), /* name hint */ "a07");
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
         settings
             .with("source.postgres.wal_sender_timeout", WAL_SENDER_TIMEOUT)
@@ -40,6 +44,7 @@ async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion
     // The broker hangs during two transactions. The first fits into the window, and the second overflows it.
     broker.signal("STOP");
     fixture.write_padded_events(1..=ROWS / 10, PADDING_BYTES).await;
+    // This is the end of the first transaction, which must stay unconfirmed.
     let end = database.commit_end_lsns().await[0];
     fixture.write_padded_events(ROWS / 10 + 1..=ROWS, PADDING_BYTES).await;
     database
@@ -60,6 +65,7 @@ async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion
     assert_connected_while_idle(database, walsender_pid).await;
     broker.signal("CONT");
 
+    // The relay may have reconnected to the hanging broker, but never to PostgreSQL.
     assert_eq!(reconnects(&relay, &[r#"peer="source""#]).await, 0.0);
     Fixture::assert_memory_bounded(&relay);
     let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
@@ -75,6 +81,7 @@ async fn assert_connected_while_idle(database: &Database, walsender_pid: u32) {
         .await;
 }
 
+/// Returns the number of reconnects that have all of `labels`. Without labels, it counts those to both PostgreSQL and RabbitMQ.
 async fn reconnects(relay: &Relay, labels: &[&str]) -> f64 {
     relay.counter("pgoutbox_reconnects_total", labels).await
 }

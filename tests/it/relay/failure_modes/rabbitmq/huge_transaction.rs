@@ -4,6 +4,9 @@
 //! The transaction has 32,000 rows, or a million with `PGOUTBOX_SOAK` set, so that it exceeds the window. Half of them come
 //! from `INSERT`, and half from `COPY`, which writes multi-insert WAL records. Meanwhile, another SQL session keeps
 //! committing single `payment` events.
+//!
+//! The relay publishes each event to `EXCHANGE`, with its aggregate type as the routing key. `rabbit.bind` takes an exchange, a
+//! queue and a routing key. `database.transaction` commits its statements together, and returns the LSN at which that commit ends.
 
 use serde_json::json;
 
@@ -21,14 +24,14 @@ const MESSAGES_PER_CHECK: usize = 2000;
 
 async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: RabbitVersion) {
     let rows = small_unless_soak(32_000, 1_000_000);
-    let rabbit = Rabbit::create(version, "a17");
+    let rabbit = Rabbit::create(version, /* name hint */ "a17");
     // The fixture has an outbox, and a queue `order` that receives the transaction's rows.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         settings.with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
     let Fixture { database, rabbit, settings } = &fixture;
-    rabbit.create_queue("payment", QueueKind::Classic, json!({}));
+    rabbit.create_queue("payment", QueueKind::Classic, /* arguments */ json!({}));
     rabbit.bind(EXCHANGE, "payment", "payment");
     let mut background_writer = BackgroundWriter::start(database.connect().await);
 
@@ -53,7 +56,7 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
     }
     Fixture::assert_memory_bounded(&relay);
     relay.kill();
-    rabbit.create_queue("late", QueueKind::Classic, json!({}));
+    rabbit.create_queue("late", QueueKind::Classic, /* arguments */ json!({}));
     rabbit.bind(EXCHANGE, "late", "late");
 
     let mut relay = Relay::streaming(settings).await;
@@ -67,7 +70,7 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
     .await;
     assert_in_order(reader.read_to_end().await, rows);
 
-    // The small transactions have arrived in order too.
+    // The background writer's payments, which are numbered from 0, have arrived in order too.
     let payments_written = background_writer.stop().await;
     let wal_end = database.wal_end().await;
     database.wait_confirmed(wal_end).await;

@@ -1,5 +1,8 @@
 //! Tests a RabbitMQ memory alarm, which blocks all publishers. The relay reports the alarm, waits with its replication
 //! connection open, and sends no duplicates afterwards.
+//!
+//! `write_padded_events` commits one transaction with an event for each number. `check_during_status_updates` repeats a check until
+//! the relay has sent the given number of further status updates to PostgreSQL. A *soak run* is the long variant of the tests.
 
 use super::{Fixture, deduplicated};
 use crate::support::{
@@ -8,11 +11,12 @@ use crate::support::{
 
 on_rabbitmq!(a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates);
 
+/// The size of the filler in each payload, which does not matter to this test.
 const PADDING_BYTES: usize = 10;
 
 async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(version: RabbitVersion) {
     let broker = PrivateRabbit::from_pool(version).await;
-    let rabbit = Rabbit::create_on(broker.node(), "a24");
+    let rabbit = Rabbit::create_on(broker.node(), /* name hint */ "a24");
     // The fixture has an initialized outbox whose events go through the sink `tasks` to the queue `order`.
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
         settings
@@ -27,7 +31,7 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
 
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
     fixture.write_padded_events(1..=100, PADDING_BYTES).await;
-    // Each call of `write_padded_events` commits one transaction, and this is the end of the first.
+    // This is the end of the transaction with the events 1 to 100.
     let end = database.commit_end_lsns().await[0];
     relay.wait_state("blocked").await;
     let status = relay.status().await.unwrap();
@@ -56,7 +60,7 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
     let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
     let messages = reader.read_to_end().await;
     assert_eq!((messages.len(), deduplicated(messages).len()), (100, 100));
-    let reconnects = relay.counter("pgoutbox_reconnects_total", &[]).await;
+    let reconnects = relay.counter("pgoutbox_reconnects_total", /* labels */ &[]).await;
     assert_eq!(reconnects, 0.0, "a connection was lost");
 
     // A blocked relay still stops when asked to, and the next relay delivers the remaining events.
@@ -64,6 +68,7 @@ async fn a_memory_alarm_blocks_the_relay_without_reconnects_or_duplicates(versio
     fixture.write_padded_events(101..=200, PADDING_BYTES).await;
     relay.wait_state("blocked").await;
     assert!(relay.terminate().await.success());
+    // This is the end of the transaction with the events 101 to 200.
     let end = database.commit_end_lsns().await[1];
     assert!(database.confirmed().await.unwrap() < end);
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));

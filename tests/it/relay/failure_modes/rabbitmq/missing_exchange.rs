@@ -9,7 +9,7 @@ use crate::support::{EXCHANGE, QueueKind, Rabbit, RabbitReader, RabbitVersion, R
 in_fast_suite!(a_missing_exchange_blocks_only_its_own_events);
 
 async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
-    let rabbit = Rabbit::create(version, "a16");
+    let rabbit = Rabbit::create(version, /* name hint */ "a16");
     // The fixture has an outbox and a queue `order`. With `halting`, a rejected event halts the relay and is not parked.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         // Orders go to the fixture's exchange. The aggregate type `gone` names an exchange that does not exist.
@@ -25,6 +25,7 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     let database = &fixture.database;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
+    // Each event has its own transaction and key, and the payload `{"n": n}`. Only event 4 goes to the missing exchange.
     for n in 1..=6u32 {
         let aggregate_type = if n == 4 { "gone" } else { "order" };
         database.insert(aggregate_type, &n.to_string(), n).await;
@@ -47,7 +48,7 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     assert!(database.confirmed().await.unwrap() < end);
 
     // Once the exchange exists, the relay delivers the held event without a restart.
-    fixture.rabbit.create_exchange("gone", "direct", json!({}));
+    fixture.rabbit.create_exchange("gone", "direct", /* arguments */ json!({}));
     let queue = "order";
     let routing_key = "order";
     fixture.rabbit.bind("gone", queue, routing_key);

@@ -7,7 +7,7 @@ use crate::support::{Message, QueueKind, Rabbit, RabbitReader, RabbitVersion, Re
 on_rabbitmq!(null_and_empty_payloads_are_delivered_and_distinguishable);
 
 async fn null_and_empty_payloads_are_delivered_and_distinguishable(version: RabbitVersion) {
-    let rabbit = Rabbit::create(version, "a22");
+    let rabbit = Rabbit::create(version, /* name hint */ "a22");
     // The fixture has an initialized outbox, whose orders are routed to the queue `order`.
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| settings).await;
     let sql = fixture.database.sql();
@@ -28,6 +28,7 @@ async fn null_and_empty_payloads_are_delivered_and_distinguishable(version: Rabb
     };
     let mut messages: Vec<_> = reader.read_count(4).await.iter().map(summarize).collect();
     messages.sort();
+    // Each entry has the event type, the body, and whether the message has the header `pgoutbox-null`.
     let expected = [("a", "", true), ("b", "", false), ("c", "v", false), ("d", "v", false)];
     assert_eq!(
         messages,
