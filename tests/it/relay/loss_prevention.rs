@@ -18,10 +18,12 @@ use crate::support::{Database, Relay, Settings, Sql, wait_until, wait_while_prog
 const COMMON_COLUMNS: &str = "aggregate_type text DEFAULT 'order', aggregate_id text NOT NULL DEFAULT 'a',
     type text DEFAULT 'happened', payload text, created_at timestamptz DEFAULT now() - interval '2 days'";
 const UUID_ID_COLUMN: &str = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()";
-/// The columns that allow the relay to poll or backfill a table without a status column.
+/// The columns with which the relay can poll or backfill a table that has no status column: `seq` orders the rows, and `xid` is the
+/// ID of the transaction that wrote each.
 const POLLING_COLUMNS: &str = "seq bigserial, xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 
-/// Returns the settings for one entry of `tables`. `mode` is `wal`, or `table` for polling.
+/// Returns the settings of a relay whose `source.postgres.tables` has the single entry `table`. `mode` is the source mode: `"wal"`,
+/// or `"table"` for polling.
 fn settings_for_mode(database: &Database, mode: &str, table: Value) -> Settings {
     Settings::stdout(database)
         .with("source.postgres.mode", mode)
@@ -61,7 +63,8 @@ fn try_clean(database: &Database, settings: &Settings) -> bool {
     Relay::command(&settings, "clean", &["--keep", "1d"]).status.success()
 }
 
-/// Writes an event and runs `clean` until its row is deleted: the stored progress has then passed all earlier rows.
+/// Inserts a row into `table`, and repeats `clean` until that row is deleted. This proves that the stored progress has passed all
+/// earlier rows, so an earlier row that remains was kept deliberately. A relay must be running.
 async fn clean_until_new_row_is_deleted(database: &Database, settings: &Settings, table: &str) {
     insert(database.sql(), table, "sentinel").await;
     wait_until("`clean` to delete the sentinel", async || {

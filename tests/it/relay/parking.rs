@@ -2,7 +2,7 @@
 //! `pgoutbox.parked` while other keys continue, and are delivered in order once that is possible.
 //!
 //! This module has their shared fixture. Each event is identified by the number `n` in its payload, and goes to the topic
-//! whose name consists of the test's unique prefix and the aggregate type as a suffix.
+//! whose name consists of the test's unique prefix and a *suffix*, which is the aggregate type.
 
 mod keys;
 mod destinations;
@@ -55,6 +55,7 @@ impl Fixture {
         Self { settings: fixture.settings.with_short_waits(), ..fixture }
     }
 
+    /// Creates a fixture with the given topics on `brokers`. `name_hint` becomes part of the names of the database and the topics.
     async fn with_topics(
         server: Server,
         name_hint: &str,
@@ -109,6 +110,7 @@ impl Fixture {
         let numbers: Vec<u32> = numbers.into_iter().collect();
         let description = format!("{} events of {topic}", numbers.len());
 
+        // The closure gets all records so far each time. It examines only the new ones, and counts the topic's distinct event IDs.
         let mut seen = 0;
         let mut ids = HashSet::new();
         let records = self.reader.read_until(&description, |all| {

@@ -3,6 +3,10 @@
 //!
 //! `fixture.write(events, keys, unrelated_bytes)` commits events, where event `n` has the key `n % keys`, and then writes
 //! unrelated WAL. `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
+//!
+//! The event numbers come from the SQL sequence `number`, which starts at 1. Each payload has the members `n` and `key`, and
+//! `verify` requires that `n` increases within each `key`. `fixture.sink.stop()` begins an outage of the sink, and `start()` ends
+//! it.
 
 use serde_json::json;
 
@@ -10,7 +14,7 @@ use crate::support::{OutageFixture, OutageSink, Relay, Server, wait_until};
 
 const RECOVERY_LOG_MESSAGE: &str = "recovering the invalidated slot";
 /// This much unrelated WAL exceeds the fixture's `wal_budget`, so that the relay parks events during an outage.
-const OVER_BUDGET_BYTES: u64 = 2 << 20;
+const OVER_BUDGET_BYTES: u64 = 2 * 1024 * 1024;
 
 async fn create_fixture(server: Server) -> OutageFixture {
     let source = json!({"on_slot_lost": "recover", "wal_budget": "1MiB"});
@@ -74,7 +78,7 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     assert_start_fails_with(&fixture, "automatic recovery is not safe").await;
     sql.run("ALTER TABLE outbox ALTER seq SET CACHE 1").await;
 
-    // Without the cache, the next start recovers the slot.
+    // Without the cache, the next start recovers the slot and sends no duplicates. Until then, `wait` reports the pending recovery.
     let wait = Relay::command(&fixture.settings, "wait", &["--timeout", "1s"]);
     assert!(String::from_utf8_lossy(&wait.stderr).contains("not recovered yet"), "{wait:?}");
     let mut relay = Relay::start(&fixture.settings);
@@ -82,7 +86,8 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
     relay.wait_for_log(&["replication started"]).await;
     relay.terminate().await;
 
-    // A column that was added after the slot was last read does not give the order of the existing rows.
+    // A newly added `seq` numbers the existing rows in their physical order, which need not be their insertion order. The relay must
+    // therefore not backfill by a column that was added after the slot was last read.
     fixture.invalidate_slot().await;
     sql.run("ALTER TABLE outbox DROP seq, ADD seq bigint GENERATED ALWAYS AS IDENTITY").await;
     assert_start_fails_with(&fixture, "after the slot was last read").await;
@@ -117,8 +122,9 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     fixture.verify().await;
 }
 
-/// The stored progress predates the parked events, so their rows are part of the gap. The backfill would send them in
-/// `seq` order, so the relay must keep the parked events, which are in commit order, wherever it can.
+/// If the stored progress is older than the parked events, their rows are part of the gap too. The relay could then deliver them
+/// either from the store, in commit order, or by the backfill, in `seq` order. It must prefer the store, because the two orders can
+/// differ. The exception is a key of which the backfill also repeats an older, delivered event.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unprocessed() {
     let mut fixture = create_fixture(Server::Newest).await;
@@ -134,8 +140,8 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     let is_state_row = "slot LIKE '%/state'";
     sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {is_state_row}")).await;
 
-    // Until the relay has found the new table empty, it would backfill the rows below instead of streaming them.
-    // The query counts the state row once it lists `second` and no table is pinned.
+    // A newly configured table is pinned until the relay has checked it for existing rows. Wait for that, because the rows below
+    // would otherwise be backfilled instead of streamed. The query returns 1 once the state lists `second`, and no table is pinned.
     let streams_both_tables = format!(
         "SELECT count(*) FROM pgoutbox.relay
          WHERE {is_state_row} AND resend @? '$.tables.*.name.table ? (@ == \"second\")' AND NOT resend @? '$.tables.*.pin'"
@@ -145,11 +151,12 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     })
     .await;
 
-    // Deliver one event of key 1. The backfill will repeat it, and so must also replace that key's parked event.
+    // Deliver one event of key 1, which the backfill will repeat. That duplicate must not follow the key's newer, parked event, so
+    // the relay will have to discard the parked event and backfill its row too.
     fixture.write(1, 2, 0).await;
     fixture.verify().await;
 
-    // Park eight events: one each of keys 0 and 1, and six whose `seq` runs against their commit order.
+    // Park eight events: one each of keys 0 and 1, and six with a `seq` of `-n`, which a backfill would send in reverse order.
     fixture.sink.stop().await;
     fixture.write(2, 2, 0).await;
     // An ordering key includes the table, so aggregate 1 of `second` is unaffected by the repeated event. Its payloads
@@ -198,5 +205,5 @@ async fn the_switch_to_the_new_slot_repeats_no_parked_event() {
     let mut relay = Relay::start(&fixture.settings.clone().with("max_rate", 2));
     relay.wait_for_log(&["replication started"]).await;
     wait_until("an empty store", async || (fixture.parked_count().await == 0).then_some(())).await;
-    assert_eq!(relay.counter("pgoutbox_events_delivered_total", &[]).await, 6.0);
+    assert_eq!(relay.counter("pgoutbox_events_delivered_total", /* labels */ &[]).await, 6.0);
 }

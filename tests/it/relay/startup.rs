@@ -6,6 +6,9 @@
 //!
 //! `Refusal::from_run` runs a relay that must exit with an error. `assert_error` takes the expected exit code, and words that
 //! the error must contain. `Relay::start_with` takes additional arguments and environment variables.
+//!
+//! The slot is named after the test's database, and `database.confirmed()` returns its position, or `None` if it does not exist.
+//! `Settings::bare` configures only the database URL and an HTTP port.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -109,8 +112,10 @@ fn run_with_config_file(command: &[&str], file: &str) -> (Option<i32>, String) {
 async fn a_url_alone_prints_events_from_now_on(server: Server) {
     let database = Database::create(server, "bare").await;
     let settings = Settings::bare(&database);
-    let refusal =
-        Refusal::from_run(&settings, &[]).await.assert_error(1, &["`pgoutbox`", "does not exist"]);
+    // The default publication, `pgoutbox`, does not exist before `init`.
+    let refusal = Refusal::from_run(&settings, /* arguments */ &[])
+        .await
+        .assert_error(/* exit code */ 1, &["`pgoutbox`", "does not exist"]);
     assert!(refusal.fix.contains("`pgoutbox init"), "{refusal:?}");
     let output =
         Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
@@ -179,11 +184,12 @@ async fn a_relay_with_its_slot_and_state_row_starts(server: Server) {
     assert_eq!(fixture.state_row().await["created_lsn"], before["created_lsn"]);
 }
 
-/// Parses an LSN. Its text cannot be compared, because newer servers pad it with zeros.
+/// Parses an LSN from a JSON string. The tests cannot compare LSNs as text, because newer servers pad them with zeros.
 fn parse_lsn(value: &Value) -> Lsn {
     value.as_str().unwrap().parse().unwrap()
 }
 
+/// The relay *adopts* a slot that it has no record of: it creates a state row that starts at the slot's current position.
 async fn a_slot_without_a_state_row_is_adopted(server: Server) {
     let fixture = Fixture::new(server).await;
     Relay::init(&fixture.settings, &fixture.database.admin_url());
@@ -207,7 +213,8 @@ async fn a_state_row_without_its_slot_is_refused_and_no_slot_is_created(server: 
     let position = &parse_lsn(&state_row["created_lsn"]).to_string();
     for arguments in [&[][..], &["--init"]] {
         let refusal = Refusal::from_run(&fixture.settings, arguments).await;
-        let refusal = refusal.assert_error(1, &[name, "no longer exists", position]);
+        let refusal =
+            refusal.assert_error(/* exit code */ 1, &[name, "no longer exists", position]);
         assert!(refusal.fix.contains("`pgoutbox recover -c "), "{refusal:?}");
     }
     assert_eq!(fixture.database.confirmed().await, None);
@@ -220,8 +227,9 @@ async fn a_relay_without_slot_or_state_row_exits_and_suggests_init(server: Serve
     let name = fixture.database.name();
     fixture.database.sql().value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
-    let refusal =
-        Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &[name, "does not exist"]);
+    let refusal = Refusal::from_run(&fixture.settings, &[])
+        .await
+        .assert_error(/* exit code */ 1, &[name, "does not exist"]);
     for part in ["`pgoutbox init -c ", "`pgoutbox run -c ", " --init`"] {
         assert!(refusal.fix.contains(part), "{refusal:?}");
     }
@@ -238,7 +246,8 @@ async fn a_state_row_from_another_server_is_refused(server: Server) {
     let fixture = Fixture::new(server).await;
     Relay::init(&fixture.settings, &fixture.database.admin_url());
     let before = fixture.database.confirmed().await;
-    // Imitate a dump that was restored on another server. `home` records the OID of `pgoutbox.relay`.
+    // Imitate a dump that was restored on another server. `home` records the OID of the table `pgoutbox.relay`, which a restore
+    // changes. If only the system identifier differed, the relay would assume a `pg_upgrade`, which preserves that OID.
     fixture
         .database
         .sql()
@@ -246,7 +255,7 @@ async fn a_state_row_from_another_server_is_refused(server: Server) {
         .await;
     for arguments in [&[][..], &["--init"]] {
         let refusal = Refusal::from_run(&fixture.settings, arguments).await;
-        refusal.assert_error(1, &[fixture.database.name(), "system 42"]);
+        refusal.assert_error(/* exit code */ 1, &[fixture.database.name(), "system 42"]);
     }
     assert_eq!(fixture.database.confirmed().await, before);
 }
@@ -296,7 +305,7 @@ async fn run_with_init_creates_everything_only_on_the_first_start(server: Server
 
 /// A container may come up before its server does.
 async fn run_with_init_waits_for_its_server(server: Server) {
-    let mut postgres = PrivatePostgres::start(server, &[]).await;
+    let mut postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let mut database = Database::create_on(&postgres.cluster(), "runinit").await;
     let settings = Settings::stdout(&database).with("source.postgres.url", database.admin_url());
     assert!(postgres.stop("fast").has_stopped);
@@ -322,7 +331,9 @@ async fn a_broker_without_a_slot_is_a_wrong_configuration() {
     let database = Database::create(Server::Newest, "noslot").await;
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "noslot"))
         .with("source.postgres.slot", Value::Null);
-    Refusal::from_run(&settings, &[]).await.assert_error(2, &["source.postgres.slot"]);
+    Refusal::from_run(&settings, &[])
+        .await
+        .assert_error(/* exit code */ 2, &["source.postgres.slot"]);
 }
 
 struct Fixture {
@@ -341,7 +352,7 @@ impl Fixture {
     /// Starts a relay, and returns it once it has printed a new event.
     async fn start_and_deliver_event(&self) -> Relay {
         let mut relay = Relay::streaming(&self.settings).await;
-        self.database.insert("order", "a", 1).await;
+        self.database.insert("order", "a", /* event number */ 1).await;
         relay.wait_printed(1).await;
         relay
     }

@@ -11,6 +11,9 @@
 //!
 //! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
 //! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
+//!
+//! `fixture.sink.stop()` begins an outage of the sink, and `start()` ends it. `halting` sets `refused: halt` on the routes, and
+//! `with_short_waits` makes the relay park and retry within seconds.
 
 use serde_json::{Value, json};
 
@@ -46,7 +49,7 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
     fixture.database.sql().alter_system("max_slot_wal_keep_size", "64MB").await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // The default budget is a quarter of that limit, and nothing is parked below it.
+    // The default budget is a quarter of `max_slot_wal_keep_size`, here 16 MiB. Nothing is parked within the budget.
     fixture.sink.stop().await;
     fixture.write(20, 3, MIB).await;
     assert_eq!(wait_budget_state(&mut relay, "waiting").await["wal_budget"]["bytes"], 16 * MIB);
@@ -57,9 +60,10 @@ async fn the_slot_advances_above_the_budget_even_after_a_restart() {
         fixture.write(20, 3, unrelated_bytes).await;
         wait_all_confirmed(&fixture).await;
     }
+    // All three writes of 20 events are parked.
     assert_eq!(fixture.parked_count().await, 60);
 
-    // Only the parked copies remain. `pgoutbox wait` must keep waiting until they are delivered.
+    // Delete the rows, so that the events exist only in `pgoutbox.parked`. `pgoutbox wait` must still wait for their delivery.
     fixture.database.sql().run("DELETE FROM outbox").await;
     let mut wait_command = Relay::start_command(&fixture.settings, "wait", &["--timeout", "5m"]);
 
@@ -86,6 +90,7 @@ async fn a_relay_that_started_without_its_broker_becomes_ready_without_an_event(
     let mut fixture =
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
     fixture.sink.stop().await;
+    // Exceed the budget without writing an event. The relay then starts reading the slot although its broker is unreachable.
     fixture.write(0, 1, 2 * MIB).await;
     let mut relay = Relay::start(&fixture.settings);
     wait_all_confirmed(&fixture).await;
@@ -131,7 +136,8 @@ async fn a_halting_route_and_an_adopted_slot_park_nothing() {
     relay.terminate().await;
     assert_eq!(fixture.parked_count().await, 0);
 
-    // Without its stored state, the relay adopts the slot as one that someone else created, which has no default budget.
+    // A relay that finds a slot but no stored state *adopts* the slot, assuming that someone else created it. For an adopted slot,
+    // the budget is off unless it is configured.
     fixture.database.sql().run("DELETE FROM pgoutbox.relay").await;
     let mut relay = Relay::start(&fixture.settings);
     let status = relay.wait_status("the outage", |status| status["state"] == "blocked").await;
@@ -148,6 +154,8 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
     let mut fixture =
         create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1MiB"})).await;
     let alertmanager = PrivateAlertmanager::start().await;
+    // These rules raise `BrokerUnreachable`, `NothingDelivered` and `Parked`, and are changed to react quickly. The default rule for
+    // `ParkingFull` applies too, and fires above 80% of `parking.max_events`.
     let rules = json!([
         {"sinks_disconnected": {"for": "0s", "clear_after": "0s"}},
         {"seconds_since_delivery": {"above": "2s", "clear_after": "0s"}},
@@ -188,6 +196,7 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
         );
     }
 
+    // The outage continues after a reload, so no alert may be resolved, not even briefly.
     relay.reload(&settings);
     relay.wait_for_log(&["cannot stream; retrying"]).await;
     relay.wait_state("blocked").await;
@@ -225,6 +234,7 @@ async fn a_reload_neither_waits_for_a_dead_sink_nor_repeats_the_events_of_anothe
         (printed.len() > 1).then_some(printed)
     })
     .await;
+    // The second printed event is the new mail, and not a duplicate of the first.
     assert_ne!(printed[0], printed[1]);
 
     fixture.sink.start().await;
@@ -250,6 +260,7 @@ async fn the_forecast_names_a_failing_archiver() {
             json!([{"slot_seconds_to_full_disk": {"severity": "warning", "for": "0s"}}]),
         );
     Relay::init(&settings, &database.admin_url());
+    // Complete a WAL segment, so that the archiver has one to fail on.
     database.sql().run("SELECT pg_switch_wal()").await;
     let relay = Relay::streaming(&settings).await;
 

@@ -1,6 +1,10 @@
 //! Tests that every example configuration in `connectors/` passes `init` and `check`, delivers an event, and updates the
 //! status column if it has one. Each file has a *scenario*: a function that creates the table that the file expects, runs
 //! a relay with the file, and checks the delivery.
+//!
+//! The files use example addresses on `localhost`, which the tests replace. Their Kafka routes send an event to the default topic,
+//! `outbox.event.<aggregate type>`, unless the row names its own. The expected table names, headers and paths are those that each
+//! file configures.
 
 mod compose;
 
@@ -187,6 +191,7 @@ async fn rows_for_nats(file: &str, database: &Database) {
 }
 
 async fn rows_for_a_webhook(file: &str, database: &Database) {
+    // This nginx configuration accepts only the URI that the file should build for the event.
     let nginx = Nginx::start("if ($request_uri = /hooks/order?type=OrderPaid) { return 204; }");
     assert_delivers_to_port(file, database, nginx.port).await;
 }
@@ -242,6 +247,7 @@ async fn insert_and_read_from_kafka(
     database: &Database,
     insert: impl Fn(&str) -> String,
 ) -> Record {
+    // The database's name is unique to this test, so it serves as the aggregate type.
     let topics = Topics::named(&kafka_brokers(), &format!("outbox.event.{}", database.name()));
     database.sql().run(&insert(database.name())).await;
     let record = Reader::new(&topics).read_count(1)[0].clone();
@@ -260,8 +266,8 @@ async fn assert_payment_is_delivered(database: &Database, rabbit: &Rabbit) {
 /// Creates a virtual host with a topic exchange and a queue bound to it, both called `name`.
 fn rabbit_with_exchange_and_queue(name: &str) -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, name);
-    rabbit.create_exchange(name, "topic", json!({}));
-    rabbit.create_queue(name, QueueKind::Quorum, json!({}));
+    rabbit.create_exchange(name, "topic", /* arguments */ json!({}));
+    rabbit.create_queue(name, QueueKind::Quorum, /* arguments */ json!({}));
     rabbit.bind(name, name, "#");
     rabbit
 }
@@ -284,7 +290,7 @@ fn settings_for_test_servers(
     // Replace each `${env:NAME:-default}` with its default.
     replace(r"\$\{env:\w+:-([^}]*)\}", "$1");
 
-    // The login and the address are replaced separately, so that a default URL without a user still has none.
+    // Replace the login and the address separately. If a file's URL lacks the user `relay`, replacing the whole URL would hide that.
     let url = database.relay_url();
     let (login, address) = url.split_once('@').unwrap();
     replace("postgres://relay", login);
@@ -296,6 +302,7 @@ fn settings_for_test_servers(
     }
 
     replace(r"(?m)^    slot: \w+", &format!("    slot: {}", database.name()));
+    // `from_yaml` appends an `http` section with a free port instead.
     replace("(?m)^http: .*", "");
     assert!(!text.contains("localhost"), "an unexpected default address:\n{text}");
     Settings::from_yaml(&text)

@@ -27,7 +27,8 @@ pub(crate) fn read_repo_file(name: &str) -> String {
 
 /// Returns every metric family that the relay exports.
 fn metric_families() -> Vec<Family> {
-    // Rendering the metrics once registers all of them.
+    // `families` lists only the metrics that have been registered. `metrics_at_start` renders those of a relay that has just started,
+    // which registers all of them as a side effect.
     metrics::metrics_at_start();
     metrics::families()
 }

@@ -2,6 +2,9 @@
 //! passed on the old one, and the relay must not skip the rows that get those IDs.
 //!
 //! The source mode `table` is polling. `insert(sql, table, payload)` commits an event, which its payload then identifies.
+//!
+//! The `*_COLUMN` and `*_COLUMNS` constants define an ordinary outbox. `POLLING_COLUMNS` includes `xid`, the ID of the transaction
+//! that wrote the row, by which the poller tracks its progress.
 
 use super::*;
 use crate::support::{PrivatePostgres, Server};
@@ -13,7 +16,7 @@ async fn consume_xids(sql: &Sql, count: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn polling_delivers_the_events_of_a_promoted_standby() {
-    let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
+    let mut primary = PrivatePostgres::start(Server::Newest, /* settings */ &[]).await;
     let database = Database::create_on(&primary.cluster(), "promoted").await;
     let sql = database.sql();
     sql.run(&format!(
@@ -45,13 +48,14 @@ async fn polling_delivers_the_events_of_a_promoted_standby() {
     .await;
     consume_xids(sql, 200).await;
 
-    // Events in quick succession leave the relay with progress that it has not stored yet when the primary dies.
+    // The relay stores its progress only periodically. After these quick events, its progress in memory is ahead of the stored one.
     for payload in ["one", "two", "three"] {
         insert(sql, "outbox", payload).await;
         wait_delivered(&relay, payload).await;
     }
 
-    // Suspend the relay until the new primary's transaction IDs have overtaken those of the old one.
+    // Suspend the relay during the failover. The row `reused xid` gets a transaction ID that the relay has already passed. The new
+    // primary then overtakes the old one's IDs, so that the relay cannot tell from the current ID that they went back.
     relay.signal("STOP");
     primary.kill();
     standby.promote().await;

@@ -1,5 +1,8 @@
 //! Tests that retention keeps the outbox row of an event that exceeds `max_event_size`. Such an event is parked without
 //! its payload, so the row holds the only copy.
+//!
+//! `COMMON_COLUMNS` and `POLLING_COLUMNS` are the columns of an ordinary outbox except `id`. `insert` commits a row with the given
+//! payload and the aggregate ID `a`. `try_clean` runs `pgoutbox clean`, and returns whether it succeeded.
 
 use super::*;
 use crate::support::Server;
@@ -37,10 +40,10 @@ async fn an_oversized_payload_survives_clean_whatever_its_id(server: Server) {
         .await;
     }
 
-    // The rows must survive `clean`, even while one of the tables has another name.
-    // The deletion of a newer row proves that `clean` has considered them.
+    // Insert a newer row, and run `clean` until that is deleted. By then `clean` has had its chance to delete the large rows too.
     clean_until_new_row_is_deleted(&database, &low_limit, "outbox_0").await;
     assert!(relay.terminate().await.success());
+    // A large row must also survive while its table has another name than when its event was parked.
     sql.run("ALTER TABLE outbox_1 RENAME TO outbox_renamed").await;
     assert!(try_clean(&database, &low_limit));
     sql.run("ALTER TABLE outbox_renamed RENAME TO outbox_1").await;

@@ -3,6 +3,8 @@
 //!
 //! New rows are already old enough for `try_clean`, which runs `pgoutbox clean` and returns whether it succeeded.
 //! `insert` and `wait_delivered` identify an event by its payload, which is their last argument.
+//!
+//! The `*_COLUMN` and `*_COLUMNS` constants define an ordinary outbox without a status column.
 
 use super::*;
 use crate::support::{Refusal, Server, code_spans};
@@ -34,9 +36,11 @@ async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server
             !Relay::command(&wrong, "init", &["--url", &database.admin_url()]).status.success()
         );
         // The relay must exit with code 1, and with an error that contains the given words.
-        let refusal = Refusal::from_run(&wrong, &[]).await.assert_error(1, &["`published`"]);
+        let refusal = Refusal::from_run(&wrong, /* arguments */ &[])
+            .await
+            .assert_error(/* exit code */ 1, &["`published`"]);
 
-        // The last code span of the fix is the corrected `mark` setting, in YAML.
+        // The fix's last text between backticks is the corrected `mark` setting, in YAML.
         let fix_yaml = code_spans(&refusal.fix).pop().unwrap();
         let mut table: Value = serde_saphyr::from_str(&fix_yaml).unwrap();
         table["table"] = json!("public.outbox");
@@ -80,7 +84,7 @@ async fn rows_that_share_an_id_are_all_delivered(server: Server) {
         let settings = settings_for_mode(&database, "table", json!("public.outbox"));
         let mut relay = init_and_start_relay(&database, &settings).await;
 
-        // All 5,100 rows have the ID 1, and they do not fit into one page of the poller.
+        // All 5,100 rows have the ID 1, and the poller reads at most 5,000 at once. Marking by ID would skip the last 100.
         sql.run("INSERT INTO outbox (id, aggregate_id, payload) SELECT 1, n, n FROM generate_series(1, 5100) AS n").await;
         wait_until("every row to be marked", async || {
             (count_rows(&database, "outbox WHERE processed_at IS NULL").await == 0).then_some(())

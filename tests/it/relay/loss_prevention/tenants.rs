@@ -3,6 +3,9 @@
 //!
 //! The mode `table` means polling. Rows are dated two days back, so `try_clean`, which runs `pgoutbox clean --keep 1d`,
 //! deletes all that count as processed. The tests identify an event by its payload.
+//!
+//! The `*_COLUMN` and `*_COLUMNS` constants define an outbox that is polled by transaction ID. The relay's role is named after the
+//! database.
 
 use super::*;
 use crate::support::{PrivatePostgres, Server};
@@ -30,7 +33,7 @@ async fn a_tenant_with_a_renamed_column_loses_nothing(server: Server) {
 /// `tenant_a` advances. `begin_sql` makes `tenant_b` unreadable, and `end_sql` restores it.
 async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql: &str) {
     // On the shared server, an open migration would delay the slots of other tests.
-    let postgres = PrivatePostgres::start(server, &[]).await;
+    let postgres = PrivatePostgres::start(server, /* settings */ &[]).await;
     let database = Database::create_on(&postgres.cluster(), "migration").await;
     let sql = database.sql();
     let migration = database.connect().await;
@@ -76,7 +79,8 @@ async fn a_table_renamed_into_the_pattern_is_read_from_its_first_row(server: Ser
     )
     .await;
 
-    // The relay's progress passes the row `seed` before its table matches the pattern.
+    // Write `seed` while its table does not match the pattern. Delivering the later row `other` moves the relay's progress past the
+    // transaction of `seed`, which must be delivered nevertheless.
     insert(sql, "staged", "seed").await;
     insert(sql, "tenant_a", "other").await;
     wait_delivered(&relay, "other").await;

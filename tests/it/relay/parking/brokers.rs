@@ -3,6 +3,9 @@
 //!
 //! The private Kafka cluster has one broker, whose index is 0. `judge_topics` and `judge_queues` compare the delivered
 //! events with the history of the committed ones. `write_events` takes an aggregate type, a key and the events' numbers.
+//!
+//! The default Kafka sink is named `events`. `parked_numbers("parked")` returns the numbers of the events that are parked now, and
+//! `wait_parked` waits until those are exactly the given ones.
 
 use serde_json::{Value, json};
 
@@ -33,7 +36,7 @@ async fn rabbitmq_delivery_continues_during_a_kafka_outage(version: RabbitVersio
     rabbit_reader.read_count(50).await;
 
     // Kill the only Kafka broker. The orders are parked, and the payments keep arriving.
-    kafka.kill(0);
+    kafka.kill(/* broker */ 0);
     wait_parked_at_least(&mut relay, &fixture.database, 50).await;
     let seen = rabbit_reader.read_to_end().await.len();
     rabbit_reader.read_count(seen + 100).await;
@@ -45,7 +48,7 @@ async fn rabbitmq_delivery_continues_during_a_kafka_outage(version: RabbitVersio
     let seen = rabbit_reader.read_to_end().await.len();
     rabbit_reader.read_count(seen + 100).await;
 
-    kafka.start_again(0).await;
+    kafka.start_again(/* broker */ 0).await;
     wait_until_nothing_is_parked(&mut relay).await;
     fixture.assert_all_delivered(&load.stop().await, &mut rabbit_reader).await;
 }
@@ -78,20 +81,20 @@ async fn kafka_delivery_continues_during_a_rabbitmq_outage(version: RabbitVersio
     fixture.assert_all_delivered(&load.stop().await, &mut rabbit_reader).await;
 }
 
-/// With its only sink unavailable, the relay parks nothing even when the window is full, because that would unblock no event.
+/// With its only sink unavailable, the relay parks nothing even when the window is full. Parking would make room for later events,
+/// but those could not be delivered either.
 async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
     let mut kafka = PrivateKafka::from_pool().await;
     let database = Database::create(server, "alone").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "alone");
-    // The topic has 1 partition and a replication factor of 1.
-    topics.create("order", 1, 1, &[]).await;
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings =
         Settings::new(&database, &topics).with("source.postgres.window", json!({"events": 20}));
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    kafka.kill(0);
+    kafka.kill(/* broker */ 0);
     for n in 0..50 {
         database.insert("order", "a", n).await;
     }
@@ -99,11 +102,12 @@ async fn while_no_broker_answers_the_wal_is_the_buffer(server: Server) {
     let is_full =
         |status: &Value| status["window_events"].as_u64().is_some_and(|count| count >= 20);
     relay.wait_status("a full window", is_full).await;
-    // Three status updates take longer than the relay would hold an event before parking it.
-    database.check_during_status_updates(3, async |_| {}).await;
+    // Let time pass, by waiting for three of the relay's status updates to PostgreSQL. A relay that was going to park its held
+    // events would have done so by then.
+    database.check_during_status_updates(/* count */ 3, async |_| {}).await;
     assert!(database.parked_numbers("parked").await.is_empty());
 
-    kafka.start_again(0).await;
+    kafka.start_again(/* broker */ 0).await;
     assert_eq!(Reader::new(&topics).read_count(50).len(), 50);
 }
 
@@ -124,7 +128,7 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
     fixture.write_events("order", "a", 0..=0).await;
     fixture.wait_all_confirmed().await;
 
-    kafka.kill(0);
+    kafka.kill(/* broker */ 0);
     relay.wait_status("a lost connection", |it| it["sinks"][0]["connected"] == false).await;
     fixture.write_events("order", "a", 1..=30).await;
     fixture.database.wait_parked(1..=30).await;
@@ -132,10 +136,10 @@ async fn events_parked_during_an_outage_arrive_once_unless_skipped(server: Serve
     let id = fixture.database.event_id(7).await;
     let skipped = run_parked(&settings, &["skip", "--id", &id, "--reason", "a test"]);
     assert!(skipped.status.success() && skipped.stderr.is_empty(), "{skipped:?}");
-    kafka.start_again(0).await;
+    kafka.start_again(/* broker */ 0).await;
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
-    // A consumer that was idle during the outage may not reconnect.
+    // Use a new reader, because the fixture's Kafka consumer was idle during the outage and might not reconnect.
     let mut reader = Reader::new(&fixture.topics);
     let records = reader.read_to_end();
     let numbers: Vec<u32> = records.iter().map(|record| event_number(record.text())).collect();
@@ -155,8 +159,8 @@ impl TwoBrokerFixture {
         let database = Database::create(version.postgres(), "two").await;
         database.create_outbox().await;
         let topics = Topics::new(brokers, "two");
-        // The topic has two partitions and one replica. RabbitMQ gets one queue per aggregate type.
-        topics.create("order", 2, 1, &[]).await;
+        topics.create("order", /* partitions */ 2, /* replicas */ 1, &[]).await;
+        // This creates `EXCHANGE`, and binds one queue per aggregate type to it.
         rabbit.create_layout(QueueKind::Quorum);
         let routes = json!([
             {"match": {"aggregate_type": "order"}, "sink": "events", "topic": topics.name("order")},

@@ -3,6 +3,10 @@
 //!
 //! The fixture has an initialized outbox, and a topic for each of the aggregate types `order` and `refund`. Events are
 //! written with their aggregate type, key and numbers. `parked_numbers` lists the stored events in the given state.
+//!
+//! `run_parked` runs the command, `run_parked_ok` also asserts its success, and `list_parked` returns the events of `parked list
+//! --json`. Listing makes the relay park its held events at once. A topic with `REJECT_LARGE_EVENTS` rejects only the events of
+//! `write_large_event`.
 
 use serde_json::Value;
 
@@ -98,6 +102,7 @@ async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
 
     let events = wait_listed(&fixture.settings, 3).await;
     let causes: Vec<&str> = events.iter().map(|event| event["code"].as_str().unwrap()).collect();
+    // Both orders are too large for their topic, whereas the refund is rejected for its timestamp.
     assert_eq!(causes[0], causes[1]);
     assert_ne!(causes[0], causes[2]);
 
@@ -122,6 +127,7 @@ async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
     }
 
     let ids = |events: &[Value]| events.iter().map(|it| it["id"].clone()).collect::<Vec<_>>();
+    // `-n` limits the list to its first events.
     assert_eq!(ids(&list_parked(&fixture.settings, &["-n", "2"])), ids(&events[..2]));
 
     for arguments in [&["retry"][..], &["skip", "--reason", "none"]] {
@@ -129,6 +135,7 @@ async fn events_are_filtered_by_key_destination_and_cause(server: Server) {
         assert!(!output.status.success(), "{arguments:?} chose something");
         assert!(String::from_utf8_lossy(&output.stderr).contains("--all"), "{output:?}");
     }
+    // Only event 1 matches both filters, so the other two remain.
     run_parked_ok(&fixture.settings, &["skip", "--key", "a", "--to", &order, "--reason", "a test"]);
     assert_eq!(ids(&list_parked(&fixture.settings, &[])), ids(&events[1..]));
 }
@@ -175,7 +182,8 @@ async fn skip_requires_the_configured_http_token(server: Server) {
     fixture.assert_delivered("order", [2]);
 }
 
-/// Waits until `parked list` shows at least `count` events, and returns them. The relay may still be reading them.
+/// Waits until `parked list` shows at least `count` events, and returns them. A single listing could come too early, before the
+/// relay has read the events from the WAL.
 async fn wait_listed(settings: &Settings, count: usize) -> Vec<Value> {
     wait_until(&format!("{count} events in the list"), async || {
         let events = list_parked(settings, &[]);

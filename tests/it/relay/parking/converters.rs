@@ -3,6 +3,9 @@
 //!
 //! The fixture has an initialized outbox, and a topic for the aggregate type `order`. Its methods write events by aggregate
 //! type, key and number, and identify delivered and parked events by that number.
+//!
+//! A topic with `REJECT_LARGE_EVENTS` rejects events above 2,000 bytes, such as those of `write_large_event`. `with_short_waits`
+//! makes the relay park and retry within seconds. The relay's role and publication are named after the database.
 
 use serde_json::json;
 
@@ -89,7 +92,8 @@ async fn a_member_of_a_json_column_orders_parked_events(server: Server) {
     assert_eq!(keys, [b"b", b"a", b"a"]);
 }
 
-/// Retries all parked events without waiting for their backoff. If the relay's own retry came first, none is left.
+/// Retries all parked events without waiting for their backoff. The error "no matching events" is accepted, because the relay's
+/// automatic retry may already have delivered them.
 fn retry_now(settings: &Settings) {
     let output = Relay::subcommand(settings, "parked", &["retry", "--all"]);
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -4,6 +4,10 @@
 //!
 //! A *crash point* is a sabotage, such as `die_before_parking`, that makes the relay's process die at that step.
 //! `small_unless_soak` returns its first count in a normal run, and its second in the long soak run.
+//!
+//! `judge_topics` runs the checker on a workload's *history*, which lists its events, and `assert_newest_last` asserts the
+//! conditions above. A key *returns*, as in `die_before_return`, when its parked events are drained and its new events are sent
+//! directly again.
 
 use rand::Rng;
 
@@ -49,7 +53,7 @@ async fn a_crash_while_draining_loses_nothing(server: Server) {
         .await;
 }
 
-/// All of a key's parked events are delivered, and its new events are about to be sent directly.
+/// The relay dies when all of a key's parked events are delivered, just before it sends the key's new events directly.
 async fn a_crash_before_a_key_resumes_direct_delivery_loses_nothing(server: Server) {
     Fixture::new(server, "return")
         .await
@@ -57,7 +61,7 @@ async fn a_crash_before_a_key_resumes_direct_delivery_loses_nothing(server: Serv
         .await;
 }
 
-/// The key's parked events have been removed from the store, and its new events are in flight.
+/// The relay dies when a key's parked events have been removed from the store, and the key's new events are in flight.
 async fn a_crash_after_a_key_resumes_direct_delivery_loses_nothing(server: Server) {
     Fixture::new(server, "returned")
         .await
@@ -108,7 +112,7 @@ async fn a_second_relay_takes_over_what_is_parked(server: Server) {
 
     relay.wait_status("nothing to be parked", |it| it["parked"]["events"] == 0).await;
     // Records that were queued in the suspended relay's producer arrive late, as duplicates. Wait for enough further
-    // records that each key has a newer event after them.
+    // records that each key has a newer event after them: 600 are on average 15 for each of the workload's 40 keys.
     let mut reader = Reader::new(&fixture.topics);
     let seen = reader.read_to_end().len();
     reader.read_count(seen + 600);
@@ -139,11 +143,11 @@ async fn a_topic_is_given_a_partition_while_its_events_are_parked(server: Server
     assert_order_in_partitions(&history, records);
 }
 
-/// The standby's copies of `pgoutbox.parked` and of the slot may date from different moments. Failover slots require
-/// PostgreSQL 17 or later.
+/// After a failover, the slot's position may be older than the content of `pgoutbox.parked`, because the standby synchronizes the
+/// slot only periodically. That must not lose or reorder events. Failover slots require PostgreSQL 17 or later.
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_events_survive_a_postgres_failover() {
-    let mut primary = PrivatePostgres::start(Server::Newest, &[]).await;
+    let mut primary = PrivatePostgres::start(Server::Newest, /* settings */ &[]).await;
     let standby = primary.start_failover_standby().await;
     let database = Database::create_on(&primary.cluster(), "failover").await;
     let mut fixture = Fixture::in_database(database, "failover").await;
@@ -200,8 +204,7 @@ impl Fixture {
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), name_hint);
         for topic_suffix in ["order", "payment"] {
-            // The topic has 3 partitions and a replication factor of 1.
-            topics.create(topic_suffix, 3, 1, &[]).await;
+            topics.create(topic_suffix, /* partitions */ 3, /* replicas */ 1, &[]).await;
         }
         // Held events soon fill half of this small window, and are then parked immediately.
         let settings = Settings::new(&database, &topics)
@@ -217,7 +220,7 @@ impl Fixture {
         workload.start(&self.database).await
     }
 
-    /// Makes the topics reject all payments and the largest orders.
+    /// Makes the topics reject all payments and about a tenth of the orders, which exceed 650 bytes.
     async fn start_rejecting(&self) {
         self.topics.configure("payment", &REJECT_ALL_EVENTS).await;
         self.topics.configure("order", &[("max.message.bytes", "650")]).await;

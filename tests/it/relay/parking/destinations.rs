@@ -3,6 +3,10 @@
 //!
 //! A workload's *history* lists its committed events. The `judge_` functions compare it with what has arrived.
 //! `assert_newest_last` fails if a guarantee is violated, or if a key's last record is not its newest event.
+//!
+//! While the window is full and no destination accepts events, the relay's *lookahead* reads further in the WAL, and logs `reading
+//! ahead`. When it finds an event for another destination, it sends that event as a *probe*. If the probe succeeds, the relay parks
+//! the waiting events. `database.insert` takes an aggregate type, a key and the event's number.
 
 use serde_json::{Value, json};
 
@@ -40,8 +44,7 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "forbidden");
     for aggregate_type in [HEALTHY, FAILING] {
-        // The topic has 2 partitions and a replication factor of 1.
-        topics.create(aggregate_type, 2, 1, &[]).await;
+        topics.create(aggregate_type, /* partitions */ 2, /* replicas */ 1, &[]).await;
     }
 
     let change_write_acl = |change: &[&str], aggregate_type: &str| {
@@ -59,7 +62,8 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // Keep the write rate constant. Retries run on a timer, so the number of rejections per event depends on that rate.
+    // By default, a workload slows down after a while. Keep its rate constant, because the assertion below compares the number of
+    // rejections, which grows with time as the relay retries, with the number of written events.
     let load = Workload { slows_down: false, ..workload() }.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(100);
@@ -74,7 +78,7 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     let obstacle = &status["parked"]["obstacles"][0];
     assert!(obstacle["destination"].as_str().unwrap().contains(&topics.name(FAILING)), "{status}");
     // Most events are parked without being sent to the broker first.
-    let rejections = relay.counter("pgoutbox_events_failed_total", &[]).await;
+    let rejections = relay.counter("pgoutbox_events_failed_total", /* labels */ &[]).await;
     let waiting = obstacle["events"].as_f64().unwrap();
     assert!(rejections < waiting / 2.0, "{rejections} refusals for {waiting} events");
 
@@ -85,7 +89,7 @@ async fn a_topic_denied_by_an_acl_blocks_no_other_topic(server: Server) {
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-/// The topic rejects individual events, so one rejection says nothing about the next event.
+/// The topic rejects only its oversized events. The relay must park just their keys, and not treat the whole topic as failing.
 async fn scattered_oversized_events_block_no_other_key(server: Server) {
     let database = Database::create(server, "scattered").await;
     database.create_outbox().await;
@@ -177,7 +181,11 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
         RabbitFixture::new(version, "probe", QueueKind::Classic).await;
     let settings = settings.with("source.postgres.window", json!({"events": 10}));
     for queue in [FAILING, HEALTHY] {
-        rabbit.set_policy(queue, queue, json!({"max-length": 0, "overflow": "reject-publish"}));
+        rabbit.set_policy(
+            /* policy name */ queue,
+            queue,
+            json!({"max-length": 0, "overflow": "reject-publish"}),
+        );
     }
     let log_level = [("PGOUTBOX_LOG", "info,pgoutbox::relay::core::lookahead=debug")];
     let arguments = &[];
@@ -189,7 +197,7 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     }
     relay.wait_for_log(&["reading ahead"]).await;
     database.insert(HEALTHY, "b", 30).await;
-    // Let the probe use up its own retries before the queue recovers.
+    // Keep the queue full until the relay has given up on this probe, so that only a new probe can succeed.
     relay.wait_for_log(&["a probe was rejected", HEALTHY]).await;
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
 

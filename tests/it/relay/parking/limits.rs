@@ -2,6 +2,9 @@
 //!
 //! The fixture has a topic for each of the aggregate types `order` and `refund`. `write_events` takes an aggregate type,
 //! a key and the events' numbers, and commits them in one transaction.
+//!
+//! `parked_numbers("parked")` returns the numbers of the events that are parked now, and `wait_parked` waits until those are the
+//! given ones.
 
 use serde_json::{Value, json};
 
@@ -28,7 +31,7 @@ async fn at_the_limit_events_wait_in_the_wal_and_the_oldest_is_named(server: Ser
     let status = relay.wait_status("a full window", is_full).await;
     assert_eq!(status["state"], "blocked", "{status}");
 
-    // The relay is blocked by the first refund that did not fit into the table.
+    // The relay is blocked by the first refund that exceeded the limit on parked events.
     let parked = fixture.database.parked_numbers("parked").await;
     assert!(!parked.is_empty() && parked.len() <= 10, "{parked:?}");
     let first_unparked = (1..).find(|n| !parked.contains(n)).unwrap();
@@ -39,6 +42,7 @@ async fn at_the_limit_events_wait_in_the_wal_and_the_oldest_is_named(server: Ser
     // An empty list restores the topic's default settings, so that it accepts every event.
     fixture.topics.configure("refund", &[]).await;
     fixture.assert_delivered("order", 1..=100);
+    // The reader covers both topics, so it gets 100 orders and 100 refunds.
     fixture.reader.read_until("all refunds", |all| all.len() >= 200);
     let mut refunds = fixture.delivered_numbers("refund");
     refunds.sort_unstable();
@@ -70,6 +74,7 @@ async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server)
 
     fixture.write_events("order", "a", 1..=5).await;
     fixture.assert_delivered("order", 1..=5);
+    // The refunds are neither delivered nor parked, so their transaction, the first one, must be unconfirmed.
     let end = fixture.database.commit_end_lsns().await[0];
     let confirmed = fixture.database.confirmed().await;
     assert!(confirmed.is_none_or(|lsn| lsn < end), "confirmed what is nowhere");

@@ -10,9 +10,10 @@ on_postgres!(a_crash_before_a_removal_leaves_the_newest_event_last);
 /// The sabotage `return_early` sends new events without waiting for the deletion, which proves that the test can fail.
 async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
     let (correct, broken) = tokio::join!(
-        deliveries_around_crash(server, None),
+        deliveries_around_crash(server, /* fault */ None),
         deliveries_around_crash(server, Some("return_early"))
     );
+    // Both relays repeat event 1 after the crash, but only the correct one ends with the newest event.
     assert_eq!(correct, ["1", "1", "2"]);
     assert_eq!(broken, ["1", "2", "1"], "the test cannot see the fault");
 }
@@ -22,6 +23,7 @@ async fn a_crash_before_a_removal_leaves_the_newest_event_last(server: Server) {
 async fn deliveries_around_crash(server: Server, fault: Option<&'static str>) -> Vec<String> {
     let database = Database::create(server, "removal").await;
     database.create_outbox().await;
+    // The relay prints its events through the sink `out`. Short waits make it park and retry within seconds.
     let settings = Settings::stdout(&database).with_short_waits();
     Relay::init(&settings, &database.admin_url());
     // This commits an event whose type is its number, and returns the end of the WAL.
@@ -39,6 +41,7 @@ async fn deliveries_around_crash(server: Server, fault: Option<&'static str>) ->
     database.wait_confirmed(insert(1).await).await;
     relay.terminate().await;
 
+    // The next relay has a route for event 1 and delivers it, but this trigger keeps it from deleting the parked row.
     database.sql().run(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'no'; END $$;
          CREATE TRIGGER refuse BEFORE DELETE ON pgoutbox.parked FOR EACH ROW EXECUTE FUNCTION refuse()").await;
@@ -53,6 +56,7 @@ async fn deliveries_around_crash(server: Server, fault: Option<&'static str>) ->
         database.wait_confirmed(end).await;
         2
     } else {
+        // `waiting` counts the events that are held in memory.
         relay.wait_status("a held event", |status| status["parked"]["waiting"] == 1).await;
         1
     };

@@ -44,7 +44,7 @@ impl Outbox {
         let outbox = Self::new(server).await;
         outbox.write("a", 1, OVERSIZED_BYTES).await;
         outbox.write("a", 2, NO_PADDING).await;
-        outbox.assert_parks_through(2).await;
+        outbox.run_and_assert_parked_through(2).await;
         outbox
     }
 
@@ -61,8 +61,9 @@ impl Outbox {
         self.database.sql().run(&insert).await;
     }
 
-    /// Runs the relay until it has delivered event 0 of another key. Events 1 to `last` must then be parked.
-    async fn assert_parks_through(&self, last: u32) {
+    /// Runs a relay, and asserts that exactly the events 1 to `last` are parked afterwards. It first writes a marker, event 0 of
+    /// another key, whose delivery shows that the relay has read all earlier events.
+    async fn run_and_assert_parked_through(&self, last: u32) {
         self.write("other", 0, NO_PADDING).await;
         let mut relay = Relay::streaming(&self.settings).await;
         relay.wait_printed(1).await;
@@ -76,7 +77,7 @@ impl Outbox {
     }
 
     /// Raises the size limit, asserts that a new relay delivers events 1 to `last` in order, and returns their payloads.
-    async fn assert_delivers_through(&mut self, last: usize) -> Vec<Value> {
+    async fn raise_limit_and_deliver_through(&mut self, last: usize) -> Vec<Value> {
         self.set(MAX_EVENT_SIZE_SETTING, "1MiB");
         let printed = Relay::streaming(&self.settings).await.wait_printed(last).await;
         let payloads: Vec<Value> = printed
@@ -91,8 +92,8 @@ impl Outbox {
     /// Asserts that a new event 3 is parked behind events 1 and 2, and is delivered after them.
     async fn assert_new_event_keeps_order(&mut self) {
         self.write("a", 3, NO_PADDING).await;
-        self.assert_parks_through(3).await;
-        self.assert_delivers_through(3).await;
+        self.run_and_assert_parked_through(3).await;
+        self.raise_limit_and_deliver_through(3).await;
     }
 }
 
@@ -113,26 +114,26 @@ async fn a_key_stays_in_order_after_its_sink_is_renamed(server: Server) {
     outbox.set("sinks", json!({"new": {"stdout": {}}}));
     outbox.set("routes.0.sink", "new");
     outbox.write("a", 3, NO_PADDING).await;
-    outbox.assert_parks_through(3).await;
+    outbox.run_and_assert_parked_through(3).await;
     assert_eq!(list_parked(&outbox.settings, &["--to", "new"]).len(), 3);
-    outbox.assert_delivers_through(3).await;
+    outbox.raise_limit_and_deliver_through(3).await;
 }
 
 async fn a_key_with_unrouted_and_oversized_events_stays_in_order(server: Server) {
     let mut outbox = Outbox::new(server).await;
     // Event 1 matches no route, and event 2 is oversized.
     outbox.set("routes.0.match", json!({"event_type": ["e0", "e2", "e3"]}));
-    for (n, size) in [(1, 0), (2, OVERSIZED_BYTES), (3, 0)] {
+    for (n, size) in [(1, NO_PADDING), (2, OVERSIZED_BYTES), (3, NO_PADDING)] {
         outbox.write("a", n, size).await;
     }
-    outbox.assert_parks_through(3).await;
+    outbox.run_and_assert_parked_through(3).await;
 
     // Raising the size limit releases nothing, because event 1 still has no route.
     outbox.set(MAX_EVENT_SIZE_SETTING, "1MiB");
-    outbox.assert_parks_through(3).await;
+    outbox.run_and_assert_parked_through(3).await;
 
     outbox.set("routes", json!([{"sink": "old"}]));
-    outbox.assert_delivers_through(3).await;
+    outbox.raise_limit_and_deliver_through(3).await;
 }
 
 async fn an_oversized_event_is_delivered_after_its_columns_are_renamed(server: Server) {
@@ -142,7 +143,11 @@ async fn an_oversized_event_is_delivered_after_its_columns_are_renamed(server: S
         outbox.database.sql().run(&format!("ALTER TABLE outbox RENAME {old} TO {new}")).await;
     }
     outbox.set(TABLES_SETTING, json!([{"table": "public.outbox", "columns": columns}]));
-    assert_eq!(outbox.assert_delivers_through(2).await[0]["p"], "p".repeat(OVERSIZED_BYTES));
+    // Event 1 arrives with its whole padding, which is the payload's member `p`.
+    assert_eq!(
+        outbox.raise_limit_and_deliver_through(2).await[0]["p"],
+        "p".repeat(OVERSIZED_BYTES)
+    );
 }
 
 async fn a_missing_outbox_row_is_reported(server: Server) {
@@ -168,6 +173,7 @@ async fn an_id_that_exists_in_several_tables_requires_the_table_option(server: S
     let mut relay = Relay::streaming(settings).await;
     outbox.write("a", 1, NO_PADDING).await;
     database.sql().run("INSERT INTO second SELECT * FROM outbox").await;
+    // Once event 0 is delivered, the relay has read both unrouted events.
     outbox.write("other", 0, NO_PADDING).await;
     relay.wait_printed(1).await;
 

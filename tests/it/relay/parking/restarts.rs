@@ -2,6 +2,9 @@
 //!
 //! By default, the fixture has a topic for each of the aggregate types `order` and `refund`. `write_events` takes an
 //! aggregate type, a key and the events' numbers, and commits them in one transaction.
+//!
+//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`. `with_short_waits` makes the relay park and
+//! retry within seconds. `parked_numbers("parked")` returns the numbers of the events that are parked now.
 
 use serde_json::{Value, json};
 
@@ -40,6 +43,7 @@ async fn parked_events_of_a_killed_relay_go_before_new_ones_of_their_key(server:
 async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
     let mut fixture = Fixture::new(server, "epoch").await;
     fixture.topics.configure("refund", &REJECT_ALL_EVENTS).await;
+    // After this timeout, PostgreSQL disconnects the suspended relay, which frees the slot.
     let settings = fixture.settings.clone().with("source.postgres.wal_sender_timeout", "4s");
     let mut first = Relay::streaming(&settings).await;
     fixture.write_events("refund", "a", 1..=3).await;
@@ -65,6 +69,7 @@ async fn a_relay_that_has_lost_its_slot_writes_nothing(server: Server) {
 
 /// A running relay tolerates a missing topic, so a start or a reload must tolerate it too and deliver to the other topics.
 async fn a_missing_topic_prevents_neither_a_start_nor_a_reload(server: Server) {
+    // A private broker does not create topics automatically, so `refund` stays missing.
     let kafka = PrivateKafka::from_pool().await;
     let mut fixture = Fixture::with_topics(server, "missing", &kafka.brokers(), &["order"]).await;
     let route = |aggregate_type| json!({"match": {"aggregate_type": aggregate_type}, "topic": fixture.topics.name(aggregate_type)});
@@ -76,10 +81,10 @@ async fn a_missing_topic_prevents_neither_a_start_nor_a_reload(server: Server) {
     fixture.assert_delivered("order", [3]);
     fixture.database.wait_parked([1, 2]).await;
 
+    // Which setting the reload changes does not matter.
     relay.reload(&settings.clone().with("max_rate", 1000));
     fixture.write_events("order", "a", 4..=4).await;
     fixture.assert_delivered("order", [3, 4]);
-    // The topic has 1 partition and a replication factor of 1.
-    fixture.topics.create("refund", 1, 1, &[]).await;
+    fixture.topics.create("refund", /* partitions */ 1, /* replicas */ 1, &[]).await;
     fixture.assert_delivered("refund", [1, 2]);
 }

@@ -3,6 +3,9 @@
 //!
 //! The fixture has an outbox and the topics `order` and `refund`. Its `write_…` methods take the aggregate type, the key and the
 //! event numbers. `parked_numbers(state)` lists the events in `pgoutbox.parked` with that state, such as `parked` or `dead`.
+//!
+//! A topic with `REJECT_LARGE_EVENTS` has a limit of 2,000 bytes, which makes the events of `write_large_event` poison events. All
+//! events have the type `happened`. `with_short_waits` makes the relay park and retry within seconds.
 
 use serde_json::{Value, json};
 
@@ -38,6 +41,7 @@ async fn a_halting_route_confirms_nothing_until_the_event_is_skipped(server: Ser
     let status = relay.status().await.unwrap();
     assert!(status["reason"].as_str().unwrap().contains(&id), "{status}");
 
+    // The transaction of event 1 must stay unconfirmed while the relay sends two more status updates to PostgreSQL.
     let end = fixture.database.commit_end_lsns().await[0];
     let assert_unconfirmed = async || {
         let confirmed = fixture.database.confirmed().await;
@@ -70,7 +74,8 @@ async fn a_dropping_route_continues_past_a_poison_event(server: Server) {
     assert!(list_parked(&settings, &[]).is_empty());
 }
 
-/// A topic that rejects everything can be fixed, so its events are not poison events and are parked under either policy.
+/// If a topic rejects every event, the fault lies with the topic, and the events are not poison events. They must be parked, even on
+/// a route that drops poison events or sends them to a dead-letter topic.
 async fn a_misconfigured_topic_causes_no_drops_or_dead_letters(server: Server) {
     let mut fixture = Fixture::new(server, "mistake").await;
     let topic = |topic_suffix| json!(fixture.topics.name(topic_suffix));
@@ -80,8 +85,7 @@ async fn a_misconfigured_topic_causes_no_drops_or_dead_letters(server: Server) {
         {"match": {"aggregate_type": "refund"}, "topic": topic("refund"), "dead_letter": dead_letter},
     ]);
     let settings = fixture.settings.clone().with("routes", routes);
-    // The topic has 1 partition and a replication factor of 1.
-    fixture.topics.create("dead", 1, 1, &[]).await;
+    fixture.topics.create("dead", /* partitions */ 1, /* replicas */ 1, &[]).await;
     for topic_suffix in ["order", "refund"] {
         fixture.topics.configure(topic_suffix, &REJECT_ALL_EVENTS).await;
     }
@@ -111,7 +115,7 @@ async fn the_policy_of_a_route_also_applies_to_parked_poison_events(server: Serv
         {"match": {"aggregate_type": "refund"}, "topic": topic("refund"), "dead_letter": dead_letter},
     ]);
     let settings = fixture.settings.clone().with("routes", routes);
-    fixture.topics.create("dead", 1, 1, &[]).await;
+    fixture.topics.create("dead", /* partitions */ 1, /* replicas */ 1, &[]).await;
     for topic_suffix in ["order", "refund"] {
         fixture.topics.configure(topic_suffix, &REJECT_ALL_EVENTS).await;
     }
@@ -133,7 +137,8 @@ async fn the_policy_of_a_route_also_applies_to_parked_poison_events(server: Serv
     fixture.database.wait_parked([]).await;
 }
 
-/// The key's next event must then be delivered, even though no other activity wakes the relay.
+/// The parked event 1 turns out to be too large, and stays in `pgoutbox.parked` as a dead letter. The key's next event must then be
+/// delivered, even though no other activity wakes the relay.
 async fn a_parked_poison_event_becomes_a_stored_dead_letter_without_a_dead_letter_topic(
     server: Server,
 ) {
@@ -154,7 +159,7 @@ async fn a_parked_poison_event_becomes_a_stored_dead_letter_without_a_dead_lette
 async fn a_dead_letter_says_why_and_where_it_should_have_gone(server: Server) {
     let mut fixture = Fixture::new(server, "letter").await;
     fixture.topics.configure("order", &REJECT_LARGE_EVENTS).await;
-    fixture.topics.create("dead", 1, 1, &[]).await;
+    fixture.topics.create("dead", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let dead_letter_topic = fixture.topics.name("dead");
     let settings =
         fixture.settings.clone().with("routes.0.dead_letter", json!({"topic": dead_letter_topic}));
@@ -215,11 +220,13 @@ async fn an_event_without_a_route_waits_for_one(server: Server) {
     fixture.database.wait_parked([1, 2]).await;
     fixture.wait_all_confirmed().await;
     assert_eq!(relay.state().await.as_deref(), Some("streaming"));
+    // An obstacle is a group of events that wait for the same cause.
     let is_unrouted = |status: &Value| status["parked"]["obstacles"][0]["code"] == "unmatched";
     relay.wait_status("the missing route", is_unrouted).await;
 
     relay.reload(&with_both_routes);
     fixture.write_events("refund", "a", 4..=4).await;
     fixture.assert_delivered("refund", [1, 2, 4]);
+    // The order was the first record overall, so it did not wait for the refunds.
     assert_eq!(event_number(fixture.reader.records()[0].text()), 3);
 }

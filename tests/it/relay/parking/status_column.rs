@@ -1,4 +1,7 @@
 //! Tests that in WAL mode, the relay sets a row's status column when its event is delivered, not when it is parked.
+//!
+//! A topic with `REJECT_LARGE_EVENTS` rejects only the events of `write_large_event`. `with_short_waits` makes the relay park and
+//! retry within seconds.
 
 use serde_json::json;
 
@@ -30,6 +33,7 @@ async fn a_parked_row_is_marked_only_after_its_delivery(server: Server) {
     fixture.assert_delivered("order", [3, 4, 5, 1, 2]);
     // Wait until no event is parked.
     fixture.database.wait_parked([]).await;
+    // After one more event, no row may remain unmarked, including those of the formerly parked events.
     fixture.write_events("order", "b", 6..=6).await;
     wait_unmarked(&fixture, "").await;
 }

@@ -3,6 +3,9 @@
 //!
 //! The fixture has an outbox and the topic `order`. Its `write_…` methods take an aggregate type, which selects the topic,
 //! a key, and the numbers that identify the events.
+//!
+//! `browser.wait_for` waits until the element with the given CSS selector contains all the given texts. `browser.call` sends a
+//! command of the Chrome DevTools Protocol.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -32,7 +35,8 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     wait_listed(settings, 27).await;
     let large_event_id = fixture.database.event_id(2).await;
 
-    // On a terminal, `parked list` groups the events instead of printing each.
+    // On a terminal, `parked list` prints one row per key instead of one per event. The row has the key, the cause, the
+    // number of events (26 for `order/a`), and the ID of the rejected event.
     let table = run_on_terminal(settings, "pgoutbox parked list -c orders.yaml");
     assert!(table.starts_with("27 parked events, 2 ordering keys\n"), "{table}");
     assert!(table.lines().count() < 20, "{table}");
@@ -49,6 +53,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
         &list("--cause msg_size_too_large"),
         &["26 parked events, 1 ordering key"],
     );
+    // The fix is also printed to a pipe. With `-n 1`, only one of the two keys is shown.
     assert_has_line_with(&list("| cat"), &["fix", "`kafka-configs.sh "]);
     assert_has_line_with(&list("-n 1"), &["and 1 more"]);
     // These variants print one line per event.
@@ -64,6 +69,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     let mut browser = open_web_ui(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
+    // The section on parked events must directly follow the section `#now`.
     browser.wait_for("#now + #parked", &[&large_event_id, "touch ran"]).await;
     browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
     let commands = browser.evaluate(COPYABLE_COMMANDS_JS).await;
@@ -95,6 +101,7 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
     relay
         .wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small_event_id)
         .await;
+    // The line must say that the small event is only waiting, and put the size error ("an event of …") after the large event's ID.
     let status = run_on_terminal(&settings, "pgoutbox status -c orders.yaml");
     assert_has_line_with(
         &status,

@@ -32,8 +32,8 @@ async fn a_null_key_on_a_compacted_topic_is_reported_with_cleanup_policy(server:
     let routes = json!([{"topic": fixture.topics.name("order"), "key": null}]);
     fixture.settings = fixture.settings.with("routes", routes);
     let _relay = Relay::streaming(&fixture.settings).await;
-    fixture.write_events("order", "a", 1..=1).await;
-    assert_fix_works(fixture, &[], "`cleanup.policy`").await;
+    fixture.write_events("order", /* key */ "a", /* event numbers */ 1..=1).await;
+    assert_fix_works(fixture, /* kept_settings */ &[], "`cleanup.policy`").await;
 }
 
 /// Asserts that event 1 is parked with a reason that contains `cause`, and is delivered once its fix is applied.
@@ -51,7 +51,7 @@ async fn assert_fix_works(mut fixture: Fixture, kept_settings: &[(&str, &str)], 
     wait_until("the event to leave the table", async || {
         // Ignore the exit code, because the command fails once nothing is parked.
         run_parked(&fixture.settings, &["retry", "--all"]);
-        fixture.database.parked_numbers("parked").await.is_empty().then_some(())
+        fixture.database.parked_numbers(/* state */ "parked").await.is_empty().then_some(())
     })
     .await;
     fixture.assert_delivered("order", [1]);

@@ -1,6 +1,10 @@
 //! Tests the web UI's buttons for skipping and retrying parked events, in a real browser.
 //!
 //! The fixture has an outbox and the topic `order`. Its methods write events by aggregate type, key and event number.
+//!
+//! With `REJECT_LARGE_EVENTS`, the topic rejects only the events of `write_large_event`. `browser.wait_for` waits until the element
+//! with the given CSS selector contains all the given texts. `#parked` lists the parked events with their buttons, and `#events` the
+//! recent events.
 
 use super::{Fixture, REJECT_LARGE_EVENTS};
 use crate::support::{Browser, Relay, Server};

@@ -20,7 +20,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     // Take the server's settings from the `NAME=VALUE` arguments of its command.
     let options =
         array_strings(&services["postgres"]["command"]).filter_map(|word| word.split_once('='));
-    // Start from the default `wal_level`, which does not allow logical replication before PostgreSQL 19.
+    // Test servers normally have `wal_level = logical`. Start from PostgreSQL's default instead, so that the file must set it itself.
     let options: Vec<_> = [("wal_level", "replica")].into_iter().chain(options).collect();
     let postgres = PrivatePostgres::start(Server::Oldest, &options).await;
     let database = Database::create_on(&postgres.cluster(), "compose").await;
@@ -59,6 +59,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let mut relay = start().await;
     assert_eq!(healthcheck_exit_code().await, Some(0));
     assert_check_button_works(http_settings.http_port());
+    // This inserts an event, and asserts that it arrives in Kafka.
     insert_and_read_from_kafka(&database, insert_event_sql).await;
     assert_eq!(relay.terminate().await.code(), Some(0));
 
@@ -68,8 +69,9 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     assert_payment_is_delivered(&database, &rabbit).await;
 }
 
-/// Sends the request of the web UI's check button, with the token that the opening comment of `docker-compose.yml` gives.
-/// The `Host` header makes the relay treat the request as remote, like one through a published container port.
+/// Asserts that `POST /check`, with which a button of the web UI runs the relay's checks, succeeds. It uses the token that the
+/// opening comment of `docker-compose.yml` tells users to enter. The `Host` header makes the relay treat the request as remote, like
+/// one through a published container port.
 fn assert_check_button_works(port: u16) {
     let file = read_repo_file("docker-compose.yml");
     let after_opening_backtick = file.split("the token `").nth(1).unwrap();
@@ -91,6 +93,7 @@ impl Substitutions {
         let login = ["RABBITMQ_DEFAULT_USER", "RABBITMQ_DEFAULT_PASS"]
             .map(|name| variable("rabbitmq", name))
             .join(":");
+        // The relay's first volume mounts its configuration file, and has the form `HOST_PATH:CONTAINER_PATH`.
         let volume: Vec<_> =
             services["pgoutbox"]["volumes"][0].as_str().unwrap().split(':').collect();
         let host_config_path = volume[0];

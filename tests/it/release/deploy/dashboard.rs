@@ -93,6 +93,7 @@ fn queries_and_legends_use_only_existing_metrics_and_labels() {
     for Query { panel, expression, legend } in queries() {
         let unknown_names = promql::find_problems(&expression, &families);
         assert!(unknown_names.is_empty(), "{panel}: {unknown_names:#?}");
+        // A legend may use only the labels that the query's result can have.
         let result_labels = promql::possible_labels(&expression, &families);
         for label in legend_placeholder.captures_iter(&legend) {
             assert!(result_labels.contains(&label[1]), "{panel}: no label `{}`", &label[1]);

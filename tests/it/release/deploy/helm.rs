@@ -6,8 +6,11 @@
 //! | `small` | The example in the chart's README |
 //! | `full` | Many optional values, including hooks and additions to the pods |
 //! | `shards` | Three shards |
-//! | `older` | An image before 0.3.0, which cannot derive its listen address from `PGOUTBOX_POD_IP` |
+//! | `older` | An image tagged with a commit. It may predate 0.3.0, and then cannot derive its listen address from `PGOUTBOX_POD_IP` |
 //! | `tls` | An HTTP endpoint with TLS |
+//!
+//! The chart runs `pgoutbox init`, `reshard` and `drop` as Jobs that are Helm *hooks*. The object names of `shards` start with
+//! `shop-pgoutbox`, and its values ask for the service account `existing`. The relay's default HTTP port is 7432.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -117,7 +120,8 @@ fn the_first_example_in_the_readme_equals_the_tested_values() {
     assert_eq!(serde_saphyr::from_str::<Value>(example).unwrap(), values);
 }
 
-/// The test imitates a pod, which has its secrets in environment variables and in files beside the configuration.
+/// The test imitates a pod, which has its secrets in environment variables and in files beside the configuration. It supplies every
+/// secret that one of the releases references.
 #[test]
 fn the_relay_accepts_the_configuration_of_each_config_map() {
     for name in RELEASES_TO_LOAD {
@@ -148,6 +152,8 @@ fn the_relay_accepts_the_configuration_of_each_config_map() {
     }
 }
 
+/// The chart sets `http.listen` only if the image's tag does not prove a version of at least 0.3.0. Either way, it must keep the
+/// `http.token` that the values of both releases have.
 #[test]
 fn only_an_image_that_may_be_older_gets_a_listen_address() {
     for (name, listen) in [("older", json!("0.0.0.0:7432")), ("full", Value::Null)] {
@@ -160,7 +166,8 @@ fn only_an_image_that_may_be_older_gets_a_listen_address() {
     }
 }
 
-/// The pod gets 10 s more than the relay's `grace_period`, after which the relay still confirms and closes its connections.
+/// The pod gets 10 s more than the relay's `grace_period`, because the relay must still confirm its position and close its
+/// connections after that period. `small` has the default `grace_period`, and the other two releases set their own.
 #[test]
 fn the_termination_grace_period_exceeds_that_of_the_relay() {
     for (name, relay_grace_seconds) in [("small", 25), ("full", 60), ("shards", 5)] {

@@ -62,12 +62,13 @@ fn sections(command_path: &[&str]) -> String {
     let help = run_to_end(command.env_clear().args(&command_path[1..]).arg("--help"));
     let lines: Vec<_> = help.trim_end().lines().map(str::trim_end).collect();
 
+    // The program and its commands get second-level headings, and nested commands third-level ones.
     let heading_prefix = "#".repeat(command_path.len().max(2));
     let shown = without_common_options(&format!("{}\n", lines.join("\n")));
     let mut text =
         format!("\n{heading_prefix} {}\n\n```text\n{shown}\n```\n", command_path.join(" "));
     // Each indented line below `Commands:` starts with a subcommand. A continuation line is indented further, and so
-    // yields an empty name.
+    // yields an empty name. Those names and clap's own subcommand `help` are skipped.
     let command_lines = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
     let names = command_lines.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
@@ -80,7 +81,8 @@ fn without_common_options(help: &str) -> String {
     let help = COMMON_OPTION_ENTRY.replace_all(help, "");
     let blank_lines = Regex::new(r"\n{3,}").unwrap();
     let help = blank_lines.replace_all(&help, "\n\n");
-    // The heading is followed by the remaining options, or is removed if there are none.
+    // Removing an entry can leave a blank line after `Options:`. If an indented option follows, remove only that blank line.
+    // Otherwise no option is left, so remove the heading too, whether it is in the middle or at the end.
     let help = help.replace("Options:\n\n  ", "Options:\n  ").replace("Options:\n\n", "");
     help.trim_end().trim_end_matches("Options:").trim_end().to_owned()
 }

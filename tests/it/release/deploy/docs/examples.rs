@@ -1,5 +1,5 @@
 //! Tests that the YAML examples in the documentation are valid configurations, and that code which a page quotes from a
-//! file is still in that file. Lower bounds on the counts catch a search that no longer finds the examples.
+//! file is still in that file. Each test requires a minimum number of examples, so that it cannot pass by finding none.
 
 use pgoutbox::internals::config::Config;
 use serde_json::{Value, json};
@@ -63,6 +63,7 @@ fn load(block: &str) -> Result<Option<Config>, String> {
         return Ok(None);
     }
 
+    // An example that says how to reach its database must load as it is. Any other is an excerpt, which is completed first.
     let is_complete = ["/source/postgres/url", "/source/cassandra"]
         .iter()
         .any(|pointer| document.pointer(pointer).is_some());

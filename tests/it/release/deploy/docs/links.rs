@@ -1,5 +1,5 @@
 //! Tests that links in the documentation, and references to it from other files, point to existing files and headings.
-//! Lower bounds on the counts catch a search that no longer finds the links.
+//! The tests require a minimum number of links, so that they cannot pass by finding none.
 
 use std::fs;
 use std::path::Path;
@@ -56,7 +56,7 @@ fn the_table_of_contents_lists_every_page() {
     let mut unlisted = Vec::new();
     for page in files_below(&repo_path("docs")).into_iter().filter(|file| is_markdown(file)) {
         let name = page.strip_prefix(repo_path("docs")).unwrap().to_str().unwrap().to_owned();
-        // The table of alerts lists the runbooks.
+        // `README.md` is the table of contents itself, and the runbooks are linked from the table of alerts in `docs/alerts.md`.
         let is_listed_elsewhere = name == "README.md" || name.starts_with("runbooks/");
         if !is_listed_elsewhere && !listed.contains(&name) {
             unlisted.push(name);

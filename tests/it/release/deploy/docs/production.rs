@@ -27,14 +27,17 @@ systemctl() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_deploy_a_relay_over_tls() {
-    let certificates = Certificates::new("pgoutbox tests", "127.0.0.1");
+    let certificates =
+        Certificates::new(/* CA name */ "pgoutbox tests", /* host */ "127.0.0.1");
     let options = KafkaOptions { tls: Some((&certificates).into()), ..KafkaOptions::default() };
     let kafka = PrivateKafka::start(&options).await;
     let mut server = start_unprepared_postgres(&certificates).await;
+    // An HTTP server that records its requests stands in for Alertmanager.
     let alertmanager = Webhook::start().await;
     let directory = TempDir::new().unwrap();
     let directory = directory.path();
 
+    // `PASSWORD` belongs to the test server's superuser, and `secret` to the test broker's SCRAM user.
     let values = [
         ("db.example.com:5432", &*format!("127.0.0.1:{}", server.cluster().port())),
         ("kafka.example.com:9093", &kafka.brokers_of(KafkaListener::Scram)),
@@ -45,12 +48,14 @@ async fn the_commands_deploy_a_relay_over_tls() {
         ("/etc/pgoutbox", directory.to_str().unwrap()),
     ];
     let page = replace_example_values(&read_repo_file("docs/production.md"), &values);
+    // The page's first shell block sets up the login to PostgreSQL, so each script starts with it. The second changes server
+    // settings.
     let [log_in, configure_postgres, remaining @ ..] = &*code_blocks(&page, "sh") else {
         panic!("too few commands")
     };
 
-    // The page asks for these steps in prose: a restart, and saving two files.
     shell::run(directory, &format!("{log_in}{configure_postgres}")).await;
+    // The page has no commands for the next steps: restarting the server, and saving the configuration and the CA certificate.
     assert!(server.stop("fast").has_stopped);
     server.start_again().await;
     fs::write(directory.join("pgoutbox.yaml"), &code_blocks(&page, "yaml")[0]).unwrap();

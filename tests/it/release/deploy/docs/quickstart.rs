@@ -1,5 +1,8 @@
 //! Tests that the commands in `docs/quickstart.md` work as printed, for Kafka and for the page's two variants, which use a
 //! webhook and RabbitMQ.
+//!
+//! The page creates the database `shop`, and writes one `InvoicePaid` event for the invoice `inv-17`, with the payload `{"cents":
+//! 4200}`. Its numbered steps come first, and are followed by the variants, whose headings start with "With".
 
 use tempfile::TempDir;
 
@@ -21,7 +24,7 @@ const READ_EVENT_STEP: usize = 6;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_deliver_an_event() {
     // The names of the page's database, role and slot are fixed, so it needs its own server.
-    let server = PrivatePostgres::start(Server::Oldest, &[]).await;
+    let server = PrivatePostgres::start(Server::Oldest, /* settings */ &[]).await;
     let topics = Topics::named(&kafka_brokers(), "outbox.event.invoice");
     // Delete the topic of an earlier run. The empty suffix selects the topic with exactly the name above.
     if topics.exists("") {
@@ -71,6 +74,7 @@ async fn the_rabbitmq_variant_delivers_an_event() {
     let server = PrivatePostgres::start(Server::Oldest, &[]).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "quickstart");
     let broker = format!("127.0.0.1:{}", RabbitVersion::Newest.node().port);
+    // This is the URL of the test broker's management API.
     let management = crate::common::shared_servers::address("rabbitmq", "AMQP_MANAGEMENT_URL");
     let values = [
         ("localhost:5672", broker.as_str()),

@@ -7,7 +7,8 @@ use std::{env, fs};
 use crate::support::{Process, Server};
 
 /// Shell code that precedes every script. It stops background jobs, such as the relay, when the script ends, and defines
-/// `kafka-console-consumer.sh` as a function that uses the jars of the test installation.
+/// `kafka-console-consumer.sh` as a function that runs Kafka's consumer. The test environment provides `$JAVA`, and
+/// `$KAFKA_ARGUMENTS`, a Java argument file with Kafka's class path.
 const PRELUDE: &str = r#"
 trap 'jobs -p | xargs -r kill; wait' EXIT
 kafka-console-consumer.sh() {
@@ -31,6 +32,7 @@ pub(super) fn command(directory: &Path, script: &str) -> Command {
 pub(super) async fn run(directory: &Path, script: &str) -> String {
     let shell = command(directory, script);
     let status = Process::start(shell, &directory.join("shell.log")).wait().await;
+    // By convention, a script that starts a relay redirects that relay's log to `relay.log`.
     let log = |name| fs::read_to_string(directory.join(name)).unwrap_or_default();
     assert!(status.success(), "{status}\n{}\n{}", log("shell.log"), log("relay.log"));
     log("shell.log")

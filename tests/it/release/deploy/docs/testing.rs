@@ -48,9 +48,11 @@ async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
     let variables = script_environment(&database);
     let output = run_script(directory, online, &variables);
     assert!(output.status.success(), "{output:?}");
+    // The script has delivered one event, for which the relay has stored a receipt.
     assert_eq!(database.sql().value("SELECT count(*) FROM pgoutbox.receipts").await.unwrap(), "1");
 
-    // If a placeholder is mistyped as literal text, both commands fail, and `config test` prints the page's sample output.
+    // If a placeholder is mistyped as literal text, `config validate` and `config test` both fail. The page's first text block shows
+    // what `config test` then prints.
     fs::write(directory.join("orders.yaml"), files[0].replace("${aggregate_id}", "aggregate_id"))
         .unwrap();
     let validated = run_script(directory, &scripts[0], &[]);
@@ -67,7 +69,8 @@ async fn a_database_is_reset_as_printed(server: Server) {
     fs::write(directory.path().join("orders.yaml"), config).unwrap();
 
     let [.., deliver, reset] = &*code_blocks(PAGE, "sh") else { panic!("too few commands") };
-    // An illegal topic name leaves a parked event, so the first script fails. After the reset, a delivery succeeds.
+    // The aggregate type `no topic` gives an illegal topic name, so the event is parked and the script `park` fails. The reset must
+    // remove that event, so that the unchanged script then succeeds.
     let park = deliver.replace("'order'", "'no topic'");
     for (script, exit_code) in [(&park, 1), (reset, 0), (deliver, 0)] {
         let output = run_script(directory.path(), script, &script_environment(&database));
