@@ -2,6 +2,9 @@
 //! unchanged payload in Confluent's wire format.
 //!
 //! `database.insert(aggregate_type, aggregate_id, N)` commits an event with the payload `{"n": N}`.
+//!
+//! `registry.register(subject, type, schema)` adds a version and returns its schema ID. `check` runs `pgoutbox check`, and
+//! `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
 
 use serde_json::{Value, json};
 
@@ -39,7 +42,8 @@ pub(super) async fn payloads_are_prefixed_with_their_registered_schema_id(
     // With an unknown subject, `run` exits with code 1 and `check` reports an error.
     let unknown = settings.clone().with("routes.0.schema.subject", "orders");
     let expected_text = ["no version `1` of subject `orders`"];
-    Refusal::from_run(&unknown, &[]).await.assert_error(1, &expected_text);
+    let failed_run = Refusal::from_run(&unknown, /* arguments */ &[]).await;
+    failed_run.assert_error(/* exit code */ 1, &expected_text);
     check(&unknown).await.expect_finding_and_get_fix("error", &expected_text);
 
     // For a route that names no version, `check` suggests setting the current one.
@@ -73,7 +77,8 @@ pub(super) async fn payloads_are_prefixed_with_their_registered_schema_id(
     let framed = |id: u32, index: &[u8], payload: &str| {
         Some([&[0], &id.to_be_bytes()[..], index, payload.as_bytes()].concat())
     };
-    // `[2, 2]` is the index list `[1]` in zigzag encoding: its length, then its element. A NULL payload gets no prefix.
+    // The payment's `message_index: 1` is written as the list `[1]`: its length 1, and then its element 1. Zigzag encoding
+    // doubles both, which gives `[2, 2]`. The last event has a NULL payload, which gets no prefix.
     let expected = [
         framed(first_version_id, &[], "{\"n\": 1}"),
         framed(protobuf_id, &[2, 2], "{\"n\": 2}"),

@@ -2,6 +2,10 @@
 //!
 //! When an event does not match the latest known schema, the relay *refreshes* the subject from the registry. With Avro,
 //! it can also *fall back* to an older version that the event matches.
+//!
+//! `registry.register` adds a version to a subject, and returns its schema ID. `database.insert(aggregate_type, key, N)`
+//! commits an event with the payload `{"n": N}`, and `wait_parked` waits until exactly the events with the given numbers are
+//! parked. `relay.counter` sums the series of a metric whose labels contain the given texts.
 
 use std::collections::HashMap;
 
@@ -122,7 +126,8 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    // Every tenth event matches no version, and is dropped after a refresh has found none.
+    // Every tenth event matches no version, and is dropped once a refresh has found no newer version. Of each 20 events, 18
+    // arrive.
     let some_invalid = "CASE n % 10 WHEN 0 THEN 'unknown' ELSE 'fax' END";
     insert_events(&database, "order", 0..20, some_invalid).await;
     assert_eq!(read_schema_ids(&topics, 18).len(), 18);
@@ -136,8 +141,9 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
     registry.set_down(false);
     relay.wait_status("the end of the warning", |it| !is_stale(it)).await;
 
+    // The events 0, 10, 20 and 30 were dropped.
     assert_eq!(relay.counter("pgoutbox_events_dropped_total", &["refused"]).await, 4.0);
-    // The table has no pages, so no event was ever parked.
+    // Even a deleted row would have left a page in the parking table, so a size of 0 proves that no event was ever parked.
     let parked = "SELECT pg_relation_size('pgoutbox.parked')";
     assert_eq!(database.sql().value(parked).await.unwrap(), "0");
 }
@@ -148,6 +154,7 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
     let register = |maximum| {
         registry.register("order", "JSON", &json!({"properties": {"n": {"maximum": maximum}}}))
     };
+    // The older version allows `n` up to 100, and the latest only up to 10.
     register(100);
     register(10);
     let route = json!([{"json_schema": {"registry": registry.url, "subject": "order"}}]);
@@ -216,7 +223,7 @@ async fn subjects_load_at_first_use_among_thousands(server: Server) {
     relay.terminate().await;
     assert_nothing_was_rejected(&mut relay);
 
-    // A resend loads the subject too. Key 0 has two of the eight events.
+    // After a restart, a resend must load the subject too. It repeats the 2 events of key 0, so the topic has 8 + 2 records.
     let _relay = Relay::streaming(&settings).await;
     tokio::task::block_in_place(|| Relay::run_command_line(&settings, "pgoutbox resend --key 0"));
     assert_eq!(Reader::new(&topics).read_to_end().len(), 10);

@@ -1,5 +1,8 @@
 //! Tests that the relay propagates a row's trace context to the record, and exports its own spans over OTLP. The
 //! simulated writer and consumer use the OpenTelemetry SDK.
+//!
+//! `Relay::start_with` takes the settings, extra command-line arguments and environment variables. A `MockCollector` is an
+//! OTLP endpoint that records its requests.
 
 use std::collections::HashMap;
 
@@ -36,8 +39,10 @@ const TRACEPARENT_PREFIX: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169
 
 async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
     let collector = MockCollector::start().await;
-    let (writer, _relay, _database) = relay_traced_events(server, &collector.url, "none").await;
+    let (writer, _relay, _database) =
+        relay_traced_events(server, &collector.url, /* compression */ "none").await;
     let request = wait_until("a span", async || collector.requests.lock().pop()).await;
+    // `relay_traced_events` has configured the exporter to send the header `token: t`.
     assert_eq!(
         (request.uri().path(), request.headers()["token"].to_str().unwrap()),
         ("/v1/traces", "t")
@@ -59,6 +64,7 @@ async fn the_collectors_receiver_accepts_the_spans() {
         relay_traced_events(Server::Oldest, &format!("http://{address}"), "gzip").await;
     let line = wait_until("a span", async || {
         let (_, output) = collector.output();
+        // The first request is on the line after `ready`.
         output.lines().nth(1).map(str::to_owned)
     })
     .await;
@@ -161,6 +167,7 @@ async fn relay_traced_events(
     let relay = Relay::start_with(&settings, &[], &environment);
 
     let records = Reader::new(&topics).read_count(3).to_vec();
+    // The malformed context of the first event is not propagated. The third event carries the writer's baggage.
     assert_eq!(
         (records[0].header("traceparent"), records[2].header("baggage")),
         (None, Some("a=1"))

@@ -5,6 +5,9 @@
 //!
 //! The fixture's relay delivers to Kafka and RabbitMQ. Its backfill has 4,000 rows, and it parks invoices, which no route
 //! matches. For `StoppedShard`, it is the first of two shards.
+//!
+//! `/page.json` is the data behind the web UI. `browser.wait_for` waits until the element with a CSS selector contains the
+//! given texts. The element `#sentence` is the headline.
 
 mod fixture;
 
@@ -99,6 +102,7 @@ fn expected(incident: Incident) -> Expected {
         },
         Backfill => Expected {
             tone: "plain",
+            // This is a part of the backfill's rate and remaining time.
             headline: "rows/s, about",
             problem_kinds: "backfill",
             alerts: "",
@@ -152,11 +156,10 @@ async fn cause_and_resolve(cause_order: [Incident; 2], resolve_order: [Incident;
     fixture.relay.kill();
     let status = Relay::command(&fixture.settings, "status", &[]);
     let text = String::from_utf8_lossy(&status.stdout);
-    assert!(
-        status.status.code() == Some(1)
-            && (text.contains("of WAL retained") || text.matches("behind").count() == 2),
-        "{status:?}"
-    );
+    let shows_slot_lag = text.contains("of WAL retained");
+    let shows_lag_of_both_shards = text.matches("behind").count() == 2;
+    assert_eq!(status.status.code(), Some(1), "{status:?}");
+    assert!(shows_slot_lag || shows_lag_of_both_shards, "{status:?}");
 }
 
 /// Waits until `/page.json` reports exactly the `active` incidents, and then checks `/readyz` and the rendered web UI.
@@ -172,7 +175,7 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         let page: Value = serde_json::from_str(&body).unwrap();
         let field_of_each =
             |list: &str, field| page[list].as_array().unwrap().iter().map(move |item| &item[field]);
-        // This also removes the prefix of alert names.
+        // This converts a JSON string to text. It removes the prefix `Pgoutbox` from alert names, because `Expected` omits it.
         let to_text = |value: &Value| value.as_str().unwrap().replace("Pgoutbox", "");
 
         let firing = BTreeSet::from_iter(field_of_each("alerts", "name").map(to_text));
@@ -194,6 +197,7 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         if is_as_expected {
             Ok(page)
         } else {
+            // The wait continues while this value keeps changing, and prints it if it times out.
             Err((actual_kinds, firing, alerts_of_problems, (actual_tone, has_headline)))
         }
     })
@@ -208,6 +212,7 @@ async fn check_reports(fixture: &Fixture, browser: &mut Browser, active: &BTreeS
         assert!(lines.contains("of 4000 rows") && !lines.contains("gap"), "{lines}");
     }
 
+    // Only the incidents that stop all delivery make the relay unready.
     let (code, readiness) = fixture.relay.get("/readyz?verbose").await.unwrap();
     assert_eq!(
         code == 503,
@@ -264,7 +269,8 @@ async fn check_widths(browser: &mut Browser, name: &str) {
     }
 }
 
-/// Asserts that `status` prints `headline` as its first critical problem, and `check` in its line on the running relay.
+/// Asserts that `pgoutbox status` prints `headline` as its first critical problem, and that `pgoutbox check` prints it in its
+/// finding about the running relay. A relay without shards counts as shard 0.
 fn check_commands(fixture: &Fixture, headline: &str) {
     for (command, marker) in [("status", "critical  "), ("check", "running relay")] {
         let output = tokio::task::block_in_place(|| {

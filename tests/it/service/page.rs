@@ -1,4 +1,10 @@
 //! Tests the web UI that the relay serves at `/`, in a real browser.
+//!
+//! `browser.wait_for` waits until the element with a CSS selector contains all the given texts. `#sentence` is the page's
+//! headline, `#time-left` the time until the slot may be lost, `#held` the event that holds back the confirmed position, and
+//! `#happened` the recent activity.
+//!
+//! The relay is named `orders`, and its sink `out`. `database.insert` takes an aggregate type, a key and an event number.
 
 mod attacks;
 mod gaps;
@@ -38,8 +44,8 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     // The first letter of "all" is omitted, so that its case does not matter.
     browser.wait_for("#sentence", &["ll received events are settled"]).await;
 
-    // The relay tracks destinations only while it knows that the page is open, so wait for that before inserting events.
-    // The sink's rate appears once it knows.
+    // The relay collects statistics per destination only while a page is open. A rate in the sink's row shows that it has
+    // noticed this page, so wait for that rate before inserting events.
     browser.wait_for("#sinks tbody tr.sink", &["/s"]).await;
     for (aggregate_type, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
         let event_number = 1;
@@ -50,6 +56,7 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
         ("#time-left", &["max_slot_wal_keep_size"]),
         ("#held", &["nothing"]),
         ("#unsettled", &["none"]),
+        // Every unit of bytes ends in `B`.
         ("#lag", &["B"]),
         ("#sinks tbody tr.sink", &["out", "connected", "/s", "none"]),
         ("#sinks tbody tr.destination", &["outbox.event.order", "/s"]),
@@ -88,15 +95,18 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     })
     .await;
 
-    // Trace the filtered key. While a trace is shown, an empty event list must not say "No matching events".
+    // Trace the key in the filter, whose event the second route has dropped.
     browser.click("#trace").await;
     browser.wait_for("#traced", &["dropped by route 2", "public.outbox", "resend"]).await;
+    // Empty the event list by selecting an outcome that no event has. While a trace is shown, the list must not say "No matching
+    // events".
     browser.evaluate("document.querySelector('#outcome').value = 'refused'").await;
     wait_until("no note below the trace", async || {
         browser.text("#events ol").await.filter(String::is_empty)
     })
     .await;
 
+    // The page must fit the width of a phone, 400 pixels.
     browser.resize(400, 800).await;
     let width = browser.evaluate("document.documentElement.scrollWidth").await;
     assert_eq!(width, 400, "it scrolls sideways");

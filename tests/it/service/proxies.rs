@@ -1,4 +1,7 @@
 //! Tests how outgoing HTTP requests follow the environment variables `http_proxy`, `HTTPS_PROXY` and `NO_PROXY`.
+//!
+//! An `HttpMock` plays the proxy or the Alertmanager. Its closure returns the status code and body of each response, and
+//! `take_requests` returns the raw requests since the previous call.
 
 use std::process::Stdio;
 
@@ -74,7 +77,8 @@ async fn a_proxy_that_refuses_a_tunnel_is_named_without_its_password() {
     let proxy = HttpMock::start(|_| (407, String::new())).await;
     // The proxy's password and the receiver's path are both the secret `hush`.
     let with_login = proxy.url.replace("//", "//relay:hush@");
-    let certificates = Certificates::new("proxy", "localhost");
+    // The CA only gives the HTTPS client a trust store. The request fails before any TLS handshake.
+    let certificates = Certificates::new(/* CA name */ "proxy", /* host */ "localhost");
     let ca_file = certificates.ca_certificate();
     let receiver = format!("https://127.0.0.1:{}/hush", free_port());
     let environment = [("HTTPS_PROXY", &*with_login), ("SSL_CERT_FILE", ca_file.to_str().unwrap())];

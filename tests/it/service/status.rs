@@ -2,6 +2,8 @@
 //!
 //! `in_fast_suite!` and `on_postgres!` register functions as tests. `Database::insert` commits an event from its aggregate type,
 //! aggregate ID and event number, by which `event_id` and `wait_parked` find it. The relay is `orders`, and its sink `out`.
+//!
+//! In the command's output, the line `held by` names the event that holds back the confirmed position.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -135,7 +137,8 @@ async fn a_stopped_relay_is_reported_with_one_error_and_a_fix() {
     for arguments in [&[][..], &["--json"]] {
         let (code, stdout, stderr) = run_status(&settings, arguments);
         assert_eq!(code, Some(1));
-        // With `--json`, the line about the slot goes to standard error too.
+        // The command prints a line about the slot, an error and a fix. The slot's line normally goes to standard output, but with
+        // `--json` all three go to standard error.
         let is_json = arguments == ["--json"];
         assert_eq!(stdout.is_empty(), is_json);
         let [slot, error, fix] = Vec::from_iter(stdout.lines().chain(stderr.lines()))[..] else {
@@ -194,6 +197,7 @@ async fn watch_keeps_the_state_visible_on_a_small_terminal(server: Server) {
     watch.wait_for_line("\x1b[K… ").await;
     let lines = watch.lines.lock().unwrap().clone();
     let frame_end = lines.iter().rposition(|line| line.starts_with("\x1b[K… ")).unwrap();
+    // Keep only the visible text of each line, which follows its last erase sequence.
     let texts: Vec<_> = lines[..=frame_end]
         .iter()
         .map(|line| line.trim_end().rsplit_once("\x1b[K").unwrap().1)

@@ -11,7 +11,8 @@ in_fast_suite!(the_endpoint_follows_a_certificate_rotation);
 async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
     let database = Database::create(server, "https").await;
     database.create_outbox().await;
-    // The relay reads the files of `served`, which the test overwrites with those of `old` and then of `new`.
+    // Each `Certificates` has its own CA, and a certificate and key for `localhost`. The relay reads the files of `served`,
+    // which the test overwrites with those of `old` and then of `new`.
     let [old, new, served] =
         ["old", "new", "served"].map(|name| Certificates::new(name, "localhost"));
     let plain = Settings::stdout(&database);
@@ -20,7 +21,8 @@ async fn the_endpoint_follows_a_certificate_rotation(server: Server) {
             .clone()
             .with("http.tls", json!({"cert_file": files.certificate(), "key_file": files.key()}))
     };
-    // `status` trusts the certificate in its own settings, so its success shows which one the relay serves.
+    // `pgoutbox status` trusts only the certificate in the settings that it is given, so it succeeds only if the relay serves
+    // that certificate.
     let can_connect =
         |settings: &Settings| Relay::command(settings, "status", &["--json"]).status.success();
     Relay::init(&plain, &database.admin_url());

@@ -1,4 +1,8 @@
 //! Tests that the relay creates missing Kafka topics and RabbitMQ exchanges and queues, if it is configured to.
+//!
+//! `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number. The Kafka sink is named `events`, and the
+//! RabbitMQ sink `tasks`.
 
 use serde_json::json;
 
@@ -14,7 +18,8 @@ on_postgres!(
 );
 on_rabbitmq!(missing_exchanges_and_queues_are_created_before_their_first_event);
 
-/// The shared broker would create a topic automatically with six partitions, so two prove that the relay created it.
+/// The shared broker can create topics automatically, but gives them six partitions. A topic with the configured two
+/// partitions was therefore created by the relay.
 async fn missing_topics_are_created_before_their_first_event(server: Server) {
     let database = Database::create(server, "created").await;
     database.create_outbox().await;
@@ -90,6 +95,8 @@ async fn missing_exchanges_and_queues_are_created_before_their_first_event(versi
         {"exchange": "${aggregate_type}", "routing_key": "a.b"},
     ]);
     let settings = Settings::rabbit(&database, &rabbit)
+        // Each exchange gets a queue named `EXCHANGE.all`, with the binding key `a.*`. For the default exchange `""`, the relay
+        // creates the queue that the routing key names.
         .with("sinks.tasks.rabbitmq.create", json!({"queues": {"${exchange}.all": "a.*"}}))
         .with("routes", routes);
     Relay::init(&settings, &database.admin_url());

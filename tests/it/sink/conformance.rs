@@ -4,6 +4,13 @@
 //! Each event has a number in its payload. Waiting for the outbox to settle takes the numbers of the events that must
 //! then be parked, so `[]` means that none is.
 //! `database.insert` takes an event's aggregate type, aggregate ID and number.
+//!
+//! `SinkOutbox::create` takes the settings of a sink and of its only route. `insert_many` writes a range of event numbers,
+//! spread over 20 keys. `assert_complete_and_ordered(numbers, count)` checks that the events `0..count` have arrived in order
+//! per key.
+//!
+//! A proxy's `freeze` stops all traffic until `resume`, `reset` closes the existing connections, and `close` refuses
+//! connections until `listen`.
 
 use std::time::Duration;
 
@@ -91,7 +98,8 @@ async fn kafka() -> Setup {
             &[("max.message.bytes", &MAX_MESSAGE_BYTES.to_string())],
         )
         .await;
-    // The topic's limit applies to a compressed batch, so keep batches below it and padded events above it.
+    // Kafka applies the limit to a whole batch after compression. Small batches keep ordinary events below the limit, and
+    // turning compression off keeps an event that is padded with filler bytes above it.
     let properties = json!({"compression.type": "none", "batch.size": MAX_MESSAGE_BYTES / 2});
     let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
     (
@@ -169,7 +177,7 @@ async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     proxy.reset();
     outbox.insert_many(600..700).await;
     relay.wait_status("the outage", |it| it["sinks"][0]["connected"] == false).await;
-    assert_eq!(database.parked_numbers("parked").await, Vec::<u32>::new());
+    assert_eq!(database.parked_numbers(/* state */ "parked").await, Vec::<u32>::new());
     proxy.listen().await;
     outbox.wait_settled_with_parked([]).await;
     assert_complete_and_ordered(&receiver.received_numbers().await, 700);
@@ -186,7 +194,16 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
 
     let _relay = Relay::streaming(settings).await;
     // Event 0 is padded beyond the size limit. Event 1 has the same key, and is parked behind it.
-    outbox.insert_with_padding_and_headers("a", 0, MAX_MESSAGE_BYTES, json!({})).await;
+    let padding_bytes = MAX_MESSAGE_BYTES;
+    let no_headers = json!({});
+    outbox
+        .insert_with_padding_and_headers(
+            /* key */ "a",
+            /* number */ 0,
+            padding_bytes,
+            no_headers,
+        )
+        .await;
     database.insert("order", "a", 1).await;
     database.insert("order", "b", 2).await;
     outbox.wait_settled_with_parked([0, 1]).await;
@@ -232,8 +249,8 @@ async fn a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_
     outbox.wait_settled_with_parked([]).await;
     assert!(!relay.log().contains("cannot be delivered"), "{}", relay.log());
 
-    // The hanging sink's events fill the window: 200 are delivered, and 100 more fit. The event for the healthy sink
-    // arrives once the circuit breaker has opened and they are parked.
+    // The sink now hangs. The relay has read 200 events so far, so its window of 100 is full when it has read 300. The event
+    // for the healthy sink can be read only after the circuit breaker has opened and the waiting events are parked.
     proxy.freeze();
     outbox.insert_many(200..600).await;
     relay.wait_status("a full window", |it| it["events_received"].as_u64() >= Some(300)).await;

@@ -5,6 +5,10 @@
 //!
 //! `set_up_webhook` starts a receiver, and creates an outbox with the given route to it. The receiver's `read(n)` returns the
 //! requests that it has accepted after the first `n`, whereas `requests()` counts all attempts.
+//!
+//! `respond_with` chooses each request's status: 204 accepts the event, 422 rejects it permanently, and `HANG` never answers.
+//! `database.insert` takes an aggregate type, a key and an event number. `parked_numbers` lists the events in
+//! `pgoutbox.parked` that have the given state. `run_pgoutbox` returns whether a command succeeded, and its output.
 
 use std::process::Command;
 
@@ -85,7 +89,8 @@ async fn a_rejection_counts_towards_the_attempt_limit() {
 async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) == 0 { 422 } else { 204 });
-    // With the default delays, the rejected event 0 stays held in memory until the stop parks it.
+    // The outbox's settings normally park a held event after 1 s. Restore the relay's longer default, so that the rejected event
+    // 0 stays in memory until the stop parks it.
     let mut settings = outbox.settings.clone();
     settings.has_short_waits = false;
     let mut relay = Relay::streaming(&settings).await;
@@ -93,8 +98,9 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let end = outbox.database.wal_end().await;
     wait_until("the healthy events", async || (server.read(0).len() == 9).then_some(())).await;
 
-    // Lock the table to block the write that parks event 0 during the stop. Event 11 is committed meanwhile, so it precedes
-    // that write in the WAL.
+    // During the stop, the relay writes event 0 to `pgoutbox.parked`. A table lock delays that write until event 11 has been
+    // committed, so that a new event precedes the write in the WAL, as it would under load. The relay must still confirm the
+    // events 0 to 9, which end at `end`.
     let locker = outbox.database.connect().await;
     let sql = outbox.database.sql();
     outbox.insert_many(10..11).await;
@@ -135,7 +141,8 @@ async fn a_resend_retries_in_order_and_abandons_only_a_key_that_keeps_failing() 
     let resent_for_key =
         |key| Vec::from_iter(accepted_numbers(&server, 100).into_iter().filter(|n| n % 20 == key));
     assert_eq!([resent_for_key(0), resent_for_key(1)], [vec![0, 20, 40, 60, 80], vec![1]]);
-    // The requests are the original deliveries, the resent events, one failure of event 20 and four of event 21.
+    // There are 100 original deliveries, 96 resent events, 1 failure of event 20, and 4 failures of event 21, after which a
+    // resend gives up on a key.
     assert_eq!(server.requests(), 100 + 96 + 1 + 4);
 }
 
@@ -208,7 +215,8 @@ async fn a_topic_name_that_collides_is_explained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
-    // The controller must not notice the hang, or the partition would have no leader.
+    // The long session timeout keeps the controller from noticing the frozen broker. Otherwise its partition would have no
+    // leader, instead of one that hangs.
     let properties = vec![("broker.session.timeout.ms", "600000".to_owned())];
     let options = KafkaOptions { more_brokers: 1, properties, ..KafkaOptions::default() };
     let kafka = PrivateKafka::start(&options).await;

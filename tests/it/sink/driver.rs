@@ -74,7 +74,10 @@ impl SinkDriver {
         start: impl FnOnce(Mailbox, SinkMetrics) -> F,
     ) -> Result<Self, Failure> {
         let mailbox = Mailbox::default();
-        let metrics = Metrics::new("test", ["sink"]).unwrap().sink("sink").unwrap().clone();
+        let relay_name = "test";
+        let sink_name = "sink";
+        let metrics =
+            Metrics::new(relay_name, [sink_name]).unwrap().sink(sink_name).unwrap().clone();
         let sink = Box::new(start(mailbox.clone(), metrics.clone()).await?);
         Ok(Self {
             order: DeliveryQueue::new(sink.lane_limit()),
@@ -174,6 +177,7 @@ impl SinkDriver {
         }
     }
 
+    /// Handles reports until `duration` has passed.
     pub(crate) async fn run_for(&mut self, duration: Duration) {
         timeout(duration, self.run_until("a report", |_| false)).await.ok();
     }
@@ -194,6 +198,7 @@ impl SinkDriver {
         for report in reports {
             match report {
                 Report::Outcome(id, outcome) => self.record_outcome(id, outcome, now),
+                // The sink has given up its events in flight. They are queued again, and `pace` says how many may be sent at once.
                 Report::Reset(pace) => {
                     self.order.reset(pace, now);
                     self.resets += 1;
@@ -205,6 +210,8 @@ impl SinkDriver {
                         }
                     }
                 }
+                // `Room` means that the sink accepts events again, and the end of this method sends them anyway. `Stalled` would open a
+                // circuit breaker, which this driver does not have.
                 Report::Room | Report::Stalled { .. } => {}
                 Report::Relane(lane) => {
                     // The events in this lane may now belong elsewhere, for example because a topic's partitions are known.
@@ -258,8 +265,8 @@ impl SinkDriver {
         let event = |n: u64| &self.events[n as usize];
         let now = Instant::now();
         for number in numbers {
-            let (lane, is_open) = self.sink.lane(event(number));
-            self.order.push(number, lane, is_open, now);
+            let (lane, lane_accepts_events) = self.sink.lane(event(number));
+            self.order.push(number, lane, lane_accepts_events, now);
         }
 
         // Park every queued event that has an earlier parked event with the same destination and key.
@@ -308,6 +315,7 @@ pub(crate) fn routed_event(
             // Each value is paired with the index of its name.
             values: [(0, Some(Bytes::copy_from_slice(id.as_bytes())))].into_iter().collect(),
         },
+        // The source row is an empty placeholder, with no columns and no value for any of the five roles.
         event: OutboxEvent {
             shape: Arc::new(Shape {
                 declarations: Vec::new(),

@@ -5,6 +5,11 @@
 //!
 //! `database.insert` takes an aggregate type, a key and that number. `server.read(0)` returns all requests that the
 //! receiver has accepted; its argument is how many to skip. `SinkOutbox::create` takes a sink, named `out`, and a route.
+//!
+//! `server.respond_with` chooses each request's status: 204 accepts the event, and `HANG` never answers. A request's
+//! `destination` is its path and query. `insert_many` writes a range of event numbers, and gives event `n` the key `n % 20`.
+//! `insert_with_padding_and_headers` takes a key, a number, a count of filler bytes and the value of the column `headers`.
+//! `run_pgoutbox` returns whether a command succeeded, and its output. `Certificates::new` takes a CA name and a host.
 
 use std::time::Duration;
 
@@ -89,7 +94,11 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
     let (server, outbox) =
         set_up_webhook(json!({"path": "/${aggregate_id}", "dead_letter": {"path": "/dead"}})).await;
     // The path is `/hunter2/KEY`, and each event's key is the status to respond with. The dead letter path gets 204.
-    server.respond_with(|request| request.destination[9..12].parse().unwrap_or(204));
+    server.respond_with(|request| {
+        let after_prefix = &request.destination["/hunter2/".len()..];
+        let status_digits = &after_prefix[..3];
+        status_digits.parse().unwrap_or(204)
+    });
     let mut relay = Relay::streaming(&outbox.settings).await;
     for status in [307, 401, 404, 422, 503] {
         outbox.database.insert("order", &status.to_string(), status).await;
@@ -120,6 +129,7 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
 
     server.respond_with(|_| 204);
     outbox.wait_settled_with_parked([]).await;
+    // The receiver has now accepted the dead letter and the four other events.
     assert_eq!(server.read(0).len(), 5);
 
     // The receiver sends 429 with a `Retry-After` of one minute.
@@ -174,7 +184,8 @@ async fn silent_slow_and_endless_responses_are_cut_off() {
     outbox.database.insert("order", "a", 0).await;
     outbox.database.insert("order", "a", 1).await;
 
-    // The server first sends nothing, then a head whose body never comes, and then a head with an endless body.
+    // The server first sends nothing, so event 0 times out. Its retry gets the status 200 with a body that never comes, and
+    // event 1 gets 200 with an endless body. The relay must close each connection, and count both 200s as deliveries.
     let head = b"HTTP/1.1 200 OK\r\n\r\n";
     for (head, is_endless) in [(&[][..], false), (head, false), (head, true)] {
         let serve = async {
@@ -213,8 +224,8 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) < 20 { 404 } else { 204 });
     let mut relay = Relay::streaming(&outbox.settings).await;
-    // The events 0 to 19 have different keys. Insert the first five one at a time, because the core counts a failure only
-    // while no other event is in flight.
+    // The events 0 to 19 have different keys, and all fail. The aim is to make the whole path look broken to the relay. The core
+    // counts a failure towards that only while no other event is in flight, so insert the first five one at a time.
     for n in 0..5 {
         outbox.insert_many(n..n + 1).await;
         relay
@@ -265,7 +276,8 @@ fn assert_dry_run_warns_of_the_parked_key(outbox: &SinkOutbox) {
         assert!(!passed && output.contains("may be omitted"), "{output}");
     }
 
-    // The key still counts as sendable, because a real resend must wait for it if the 503 is an outage.
+    // Without `--strict`, the dry run passes and counts both keys. The 503 may be an outage of the receiver, in which case a
+    // real resend would wait and then send the key `failing` too.
     let (passed, output) = dry_run(&["--all"]);
     assert!(passed && output.contains("resend      2 events of 2 keys"), "{output}");
     assert!(output.contains("may omit    1 event whose key has parked events"), "{output}");

@@ -4,6 +4,10 @@
 //! With *forced resizes*, the pool changes its size every second, to 2, 4, 8 and 1 producers in turn. Each event has a
 //! number. `wait_settled_with_parked` waits until everything is confirmed, and exactly the given events are parked.
 //! `Topics::create` takes a name, the partition count, the replication factor and the topic's settings.
+//!
+//! `SinkOutbox::create` takes the settings of a sink and of its only route. `insert_many` writes a range of event numbers,
+//! spread over 20 keys. `assert_complete_and_ordered(numbers, count)` checks that the events `0..count` have arrived in order
+//! per key. The relay logs each resize as JSON, with the new size in the field `to`.
 
 use std::time::Duration;
 
@@ -95,7 +99,8 @@ async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
         Relay::streaming(&outbox.settings.clone().with("routes", route).with_forced_resizes())
             .await;
 
-    // The first acknowledgement ends the partition's slow start, after which several events may be in flight.
+    // A partition has only one event in flight until its first acknowledgement. Deliver an event to lift that limit, and then
+    // wait for a resize, which creates new producers.
     outbox.insert_many(0..1).await;
     outbox.wait_settled_with_parked([]).await;
     let before = resize_count(&relay);
@@ -112,7 +117,9 @@ async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
-    let server = TokenServer::start(Duration::from_secs(8)).await;
+    // The server issues OAuth tokens, which the broker verifies with the server's public keys.
+    let token_lifetime = Duration::from_secs(8);
+    let server = TokenServer::start(token_lifetime).await;
     let tokens = Some(TokenCheck::Keys(server.keys()));
     let kafka = PrivateKafka::start(&KafkaOptions { tokens, ..KafkaOptions::default() }).await;
     let topics = Topics::new(&kafka.brokers(), "pool");
@@ -139,7 +146,10 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
     })
     .await;
     let before = resize_count(&relay);
-    write_until(&outbox, &mut written, "each size", || resize_count(&relay) > before.max(3)).await;
+    let resizes_per_cycle = 4;
+    let wanted_resizes = (before + 1).max(resizes_per_cycle);
+    write_until(&outbox, &mut written, "each size", || resize_count(&relay) >= wanted_resizes)
+        .await;
     outbox.wait_settled_with_parked([]).await;
     assert_eq!(delivered_numbers(&topics).len(), written as usize, "a resize repeats nothing");
 
@@ -171,7 +181,8 @@ async fn the_pool_falls_back_to_one_producer_at_a_connection_limit() {
     proxy.limit_connections(3);
     proxy.reset();
     let mut written = 0;
-    // The relay must notice the producer that cannot connect, although the others still get responses from the leader.
+    // The relay must notice the producer that cannot connect, although the others still get responses from the leader. It then
+    // logs that it is replacing its producers, or that the pool has shrunk to one.
     write_until(&outbox, &mut written, "one producer", || {
         ["replacing", "\"to\":1"].iter().any(|it| relay.log().contains(it))
     })

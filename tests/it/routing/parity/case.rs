@@ -3,6 +3,9 @@
 //! A case has two files in `tests/parity`. `NAME.yaml` has a connector's settings, its table and rows, and the intended
 //! differences. `NAME.jsonl` is the *recording*: the records that Debezium produced, and its error if it failed.
 //! An `Outcome` holds those two things, for either program.
+//!
+//! A `NormalizedRecord` is a Kafka record without the parts that vary between runs. Its `id` is the number that its event ID
+//! ends with.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -134,8 +137,10 @@ impl Case {
         // Undo the summary's line wrapping.
         let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
         let is_unreported = |difference: &&Difference| {
-            difference.more.is_empty()
-                && difference.reported.as_ref().is_none_or(|text| !summary.contains(text))
+            let needs_announcement = difference.more.is_empty();
+            let is_announced =
+                difference.reported.as_ref().is_some_and(|text| summary.contains(text));
+            needs_announcement && !is_announced
         };
         let unreported = self.differences.iter().filter(is_unreported);
         unreported.map(|difference| format!("{}: {}", self.name, difference.why)).collect()
@@ -198,6 +203,8 @@ impl Case {
         let mut records = recorded.to_vec();
         let mut obsolete = Vec::new();
         for Difference { why, ids, ours, more, less, .. } in &self.differences {
+            // Remove the records that only Debezium sends (`less`), overwrite the differing fields with pgoutbox's values (`ours`), and
+            // add the records that only pgoutbox sends (`more`).
             let before = records.clone();
             records.retain(|record| !less.contains(&record.id));
             for record in records.iter_mut().filter(|it| ids.is_empty() || ids.contains(&it.id)) {

@@ -1,5 +1,8 @@
 //! Provides the database and the Kafka broker on which the parity tests run Debezium or pgoutbox. Each test case gets
 //! its own schema, publication and slot.
+//!
+//! A `Case` has the settings of a Debezium connector, and the SQL that writes its rows. The tests compare the records that
+//! the two programs produce from those rows.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -149,8 +152,9 @@ async fn start_kafka() -> PrivateKafka {
     PrivateKafka::start(&KafkaOptions { properties, ..Default::default() }).await
 }
 
-/// Returns the normalized and sorted records of those topics whose names have `case` as a dot-separated part.
-/// Heartbeats are omitted. Normalizing replaces the values that differ between runs, such as Debezium's run ID.
+/// Returns the normalized and sorted records of those topics whose names have `case` as a dot-separated part. Heartbeats are
+/// omitted. Normalizing removes the values that differ between runs: Debezium's run ID, and any timestamp at or after
+/// `run_start_ms`.
 fn records_of_case(case: &str, records: &[Record], run_start_ms: i64) -> Vec<NormalizedRecord> {
     let matching = records.iter().filter(|record| record.topic.split('.').any(|part| part == case));
     let mut normalized: Vec<NormalizedRecord> =

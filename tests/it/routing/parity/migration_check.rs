@@ -42,7 +42,8 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
     }
     produce(&fixture.brokers(), &debezium_records);
 
-    // Count only the events that both send, because the command does not judge whether pgoutbox would send an event.
+    // Compute how many records the command must report as different. It does not report an event that pgoutbox would not send at
+    // all, so count only the events that both programs send.
     let mut different = 0;
     for record in &debezium_records {
         let is_sent_by_both = pgoutbox_records.iter().any(|other| other["id"] == record["id"]);
@@ -54,7 +55,7 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
     let settings = import_connector(&prepared.connector, &fixture.brokers(), fixture.source_mode());
     let (_passed, report) = verify(&settings, &["--migration"]);
     let count = |name: &str| usize::try_from(report[name].as_u64().unwrap()).unwrap();
-    // The report counts each record that it examined by whether its row still exists.
+    // `with_row` counts the examined records whose outbox row exists, and `without_row` those whose row is gone.
     let examined = count("with_row") + count("without_row");
     if count("different") != different || examined != debezium_records.len() {
         return Some(format!("{different} of {} differ, but: {report}", debezium_records.len()));
@@ -69,7 +70,7 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
 /// Reduces `record` to what the command compares, which excludes the timestamp, Debezium's context headers and the order
 /// of the headers. Each header is a pair of a name and a value.
 fn comparable_parts(mut record: Value) -> Value {
-    record["timestamp"].take();
+    record["timestamp"] = Value::Null;
     let headers = record["headers"].as_array_mut().unwrap();
     headers.retain(|header| !header[0].as_str().unwrap().starts_with("__debezium.context."));
     headers.sort_by_key(|header| header[0].to_string());

@@ -18,7 +18,8 @@ pub(super) struct NormalizedRecord {
     key: Value,
     value: Value,
     headers: Vec<(String, Value)>,
-    /// Milliseconds since the Unix epoch. This is `None` if the time is not before the test run, and so is not reproducible.
+    /// Milliseconds since the Unix epoch. A time at or after the start of the test run, such as a commit time, would differ in
+    /// every run, and is replaced with `None`.
     timestamp: Option<i64>,
 }
 
@@ -26,7 +27,7 @@ pub(super) struct NormalizedRecord {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Outcome {
     pub(super) records: Vec<NormalizedRecord>,
-    /// The error that kept it from delivering all rows, if there was one.
+    /// The error that kept the program from delivering all rows, if there was one.
     pub(super) failure: Option<String>,
 }
 
@@ -35,6 +36,7 @@ impl NormalizedRecord {
     /// Unix time at which the test run began.
     pub(super) fn new(record: &Record, run_start_ms: i64) -> Option<Self> {
         let headers = record.headers.iter().map(|(name, value)| match name.as_str() {
+            // Debezium's run ID differs in every run, so it is replaced with a fixed placeholder.
             "__debezium.context.runId" => (name.clone(), json!("of this run")),
             _ => (name.clone(), bytes_to_json(value.as_deref())),
         });
@@ -49,9 +51,11 @@ impl NormalizedRecord {
         })
     }
 
-    /// Sorts by topic and partition, keeping the order within a partition. Records without a key have none, and sort by ID.
+    /// Sorts by topic and partition, keeping the order within a partition. Records without a key have no partition, and sort by
+    /// ID.
     pub(super) fn sort(records: &mut [Self]) {
         records.sort_by_key(|record| {
+            // The constant 0 makes the records of a partition compare equal, so the stable sort keeps their order.
             let id = if record.partition.is_none() { record.id } else { 0 };
             (record.topic.clone(), record.partition, id)
         });

@@ -1,5 +1,8 @@
 //! Runs Debezium and pgoutbox for the parity tests. Each runner delivers the rows that the prepared cases have already
 //! written. It returns one entry per case: the error that stopped delivery, or `None` if all rows were delivered.
+//!
+//! A `PreparedCase` has a connector's configuration, and the WAL positions before and after the last SQL statement that wrote
+//! its rows.
 
 use std::fs;
 use std::process::Command;
@@ -18,7 +21,8 @@ pub(super) async fn run_debezium(fixture: &Fixture, cases: &[PreparedCase]) -> V
     let connectors: Vec<&Value> = cases.iter().map(|case| &case.connector).collect();
     let connect = KafkaConnect::start(&fixture.brokers(), &connectors).await;
     let mut failures = Vec::new();
-    // A connector is done once it has passed the WAL position before its case's last statement.
+    // Debezium's offset is the LSN of the last row that it sent. Only a row of the case's last statement can be at or after
+    // `last_statement_start`, so a connector is done once its offset has reached that position.
     for case in cases {
         failures
             .push(connect.wait_until_sent_or_failed(&case.name, case.last_statement_start).await);
@@ -66,7 +70,8 @@ async fn run_relay(settings: &Settings, admin_url: &str, end: Lsn) -> Option<Str
     };
     let status = relay
         .wait_status("the last row to be confirmed", |status| {
-            // On a slow machine, events are parked before the broker has created their topic.
+            // Parked events are confirmed too, so also wait until none is left. On a slow machine, events can be parked temporarily
+            // while the broker creates their topic.
             let is_delivered = is_caught_up(status) && status["parked"]["events"] == 0;
             is_delivered || delivery_failure(status).is_some()
         })
@@ -84,6 +89,7 @@ fn delivery_failure(status: &Value) -> Option<String> {
         return Some(status["reason"].to_string());
     }
 
+    // `obstacles` lists the causes for which events are held or parked, oldest first.
     let parking_cause = &status["parked"]["obstacles"][0];
     // This error is temporary, because the broker may take a moment to create a topic automatically.
     if parking_cause["code"] == "UNKNOWN_TOPIC_OR_PART" {

@@ -4,6 +4,9 @@
 //! that override its defaults. With `halting`, a rejected event halts the relay instead of being parked.
 //!
 //! Every topic has one partition and one replica. `database.insert` takes an aggregate type, its ID and an event number.
+//!
+//! `watcher.wait_for_alert` waits for an alert whose annotations contain the given texts. `rule_with_short_delays` makes a
+//! rule fire and clear after 300 ms. `code_spans` returns the parts of a text that are between backticks.
 
 use serde_json::{Value, json};
 
@@ -127,7 +130,8 @@ async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(serve
         relay.wait_status("the new event", |it| it["sinks"][0]["delivered"] == 9).await;
         assert!(relay.status().await.unwrap()["problems"].to_string().contains("topic_recreated"));
 
-        // The offset in the receipt of event 1 now holds event 9.
+        // The new topic's offsets start at 0 again, so the offset in the receipt of event 1 now holds event 9. `trace` must say so,
+        // and must not print the headers of that unrelated record.
         let traced = output("trace", &[&database.event_id(1).await, "--record"]);
         assert!(traced.contains("another event") && !traced.contains("header"), "{traced}");
         let report = wait_until("the missing events", async || {

@@ -2,6 +2,10 @@
 //!
 //! An `AlertWatcher` reads the alerts from an Alertmanager. A rule is a metric's name and the options that override its
 //! defaults. The relay's RabbitMQ sink is named `tasks`.
+//!
+//! `configure_alerts` also gives every alert the label `team: shop`, and `wait_for_alert` waits for an alert whose
+//! annotations contain the given texts. `database.insert` takes an aggregate type, which is the routing key, an aggregate ID
+//! and an event number. The relay's slot and role have the name of the database.
 
 use serde_json::json;
 
@@ -31,7 +35,8 @@ async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(versi
     for n in 0..20 {
         fixture.database.insert("order", "a", n).await;
     }
-    // Write about 25 MB of WAL. The threshold of 16 MiB is that high so that other tests' WAL does not reach it.
+    // Write about 25 MB of WAL to cross the lag threshold of 16 MiB. With a lower threshold, the WAL that other tests write on
+    // the shared server could fire the alert.
     let fill = "CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 25000)";
     fixture.database.sql().run(fill).await;
 

@@ -1,5 +1,8 @@
 //! Tests the delivery of alerts to their receivers, Alertmanager and a webhook: repetition, resolution, retries, TLS and
 //! the redaction of secrets. It also tests the commands `alerts test` and `alerts list`.
+//!
+//! `watcher.wait_for_alert` waits until Alertmanager has an alert whose annotations contain the given texts.
+//! `Relay::start_with` takes the settings, extra command-line arguments and environment variables.
 
 use serde_json::{Value, json};
 
@@ -150,7 +153,8 @@ async fn alerts_test_sends_to_every_receiver_and_prints_the_results() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
-    let certificates = Certificates::new("alerts", "localhost");
+    let certificates = Certificates::new(/* CA name */ "alerts", /* host */ "localhost");
+    // This Alertmanager also requires a login as `USER` with `PASSWORD`.
     let alertmanager = PrivateAlertmanager::start_with_tls(&certificates).await;
     let fixture = Fixture::new().await;
     let run_alerts_test = |password: &str, tls: Value| {
@@ -164,6 +168,7 @@ async fn an_alertmanager_with_tls_and_a_login_gets_alerts() {
     assert!(text.contains("ok     alertmanager at https://localhost:"), "{text}");
     let text = run_alerts_test("another", trust);
     assert!(text.contains("error  alertmanager at") && text.contains("401"), "{text}");
+    // Without `ca_file`, the test's CA is not trusted.
     let text = run_alerts_test(PASSWORD, json!({}));
     assert!(text.contains("TLS handshake failed with alertmanager at `localhost`"), "{text}");
 }
@@ -221,6 +226,8 @@ impl Fixture {
         let webhook = Webhook::start().await;
         let database = Database::create(Server::Newest, "alerts").await;
         database.create_outbox().await;
+        // This enables the default rule for the metric `publication_gap` with delays of 300 ms, and repeats firing alerts every
+        // second.
         let settings = watcher
             .configure_alerts(Settings::stdout(&database), &[("publication_gap", json!({}))]);
         let settings =

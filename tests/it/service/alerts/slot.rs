@@ -111,7 +111,9 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
     // The second argument only becomes a part of the database's name.
     let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
-    // The thresholds are so generous that about 100 MB of retained WAL, and almost any growth, cross them.
+    // The thresholds are easy to cross. About 100 MB of retained WAL leaves less than 1950 MiB of the 2 GB limit, and almost any
+    // growth forecasts an exhaustion within 998 hours. That forecast has a warning and a critical rule, whose alert ends in
+    // `Imminent`.
     let rules = [
         ("slot_wal_status", json!({"above": "reserved"})),
         ("slot_safe_wal_bytes", json!({"below": "1950MiB", "name": "RoomForWal"})),
@@ -170,6 +172,7 @@ async fn unlimited_wal_and_a_disk_that_it_fills_raise_alerts(server: Server) {
     let watcher = AlertWatcher::new().await;
     let database = Database::create_on(&postgres.cluster(), "disk").await;
     database.create_outbox().await;
+    // Almost any growth forecasts a full disk within 998 hours, so both the warning and the critical (`Imminent`) alert fire.
     let rules = [
         ("slot_unlimited_wal_bytes", json!({"above": "16MiB"})),
         ("slot_seconds_to_full_disk", json!({"below": "999h"})),
@@ -222,7 +225,8 @@ impl<'a> OpenTransaction<'a> {
         self.database.sql().run(&insert).await;
     }
 
-    /// Waits until the alert `name` fires and names this transaction. It keeps writing a little WAL, as forecasts need growth.
+    /// Waits until the alert `name` fires and names this transaction. It keeps writing a little WAL, because the alerts that
+    /// forecast an exhaustion fire only while the retained WAL grows.
     async fn wait_until_named_in_alert(&self, watcher: &AlertWatcher, name: &str) {
         let insert = "INSERT INTO filler SELECT repeat('x', 1000) FROM generate_series(1, 100)";
         let words = self.description();

@@ -9,7 +9,8 @@ use crate::support::{
     Settings, Topics, kafka_brokers,
 };
 
-/// The metrics of every alert that an incident raises within two minutes by default. The fixture shortens their delays.
+/// The metrics of the alerts that the incidents raise. By default, these alerts take up to two minutes to fire, so the
+/// fixture shortens their delays.
 const ALERT_METRICS: [&str; 8] = [
     "sinks_disconnected",
     "manual_table_gaps",
@@ -49,9 +50,9 @@ impl Fixture {
         let broker = Rabbit::create(RabbitVersion::Newest, "incident");
         // The topic has one partition and one replica.
         topics.create("order", 1, 1, &[]).await;
-        broker.create_exchange(EXCHANGE, "fanout", json!({}));
-        broker.create_queue("tasks", QueueKind::Classic, json!({}));
-        broker.bind(EXCHANGE, "tasks", "");
+        broker.create_exchange(EXCHANGE, "fanout", /* arguments */ json!({}));
+        broker.create_queue("tasks", QueueKind::Classic, /* arguments */ json!({}));
+        broker.bind(EXCHANGE, /* queue */ "tasks", /* routing key */ "");
         let kafka_port = kafka_brokers().rsplit(':').next().unwrap().parse().unwrap();
         let kafka_proxy = Proxy::start_for_broker(kafka_port).await;
         let rabbit_proxy = Proxy::start(broker.node().port).await;
@@ -59,14 +60,15 @@ impl Fixture {
         let mut rules = ALERT_METRICS
             .map(|metric| json!({metric: {"for": "1s", "clear_after": "0s"}}))
             .to_vec();
+        // `slot_wal_status` has two default rules. The entry above overrides the warning, and this entry the critical rule.
         rules.push(json!({"slot_wal_status": {"severity": "critical", "clear_after": "0s"}}));
         let has_shards = incidents.contains(&Incident::StoppedShard);
         let settings = Settings::new(&database, &topics)
             .with("source.postgres.slot", "orders")
             .with("source.postgres.publication", "orders")
             .with("source.postgres.window.events", 50)
-            // The low `max_slot_wal_keep_size` that invalidates the slot would also shrink the WAL budget. The relay could
-            // then park the event that waits for an unavailable broker, which is an incident that the test did not request.
+            // The WAL budget is how much WAL the slot may retain during an outage before the relay parks the waiting events. `LostSlot`
+            // lowers `max_slot_wal_keep_size`, which would shrink that budget, and so could also cause `Parked`.
             .with("source.postgres.wal_budget", "off")
             .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", kafka_proxy.port()))
             .with("sinks.tasks.rabbitmq.url", broker.relay_url_through(rabbit_proxy.port()))

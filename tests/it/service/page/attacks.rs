@@ -1,5 +1,8 @@
 //! Tests that the HTTP endpoint rejects requests from other websites, and requests without the configured token, so
 //! that they can neither read nor change anything.
+//!
+//! `set_up_outbox` configures a relay that has no route for invoices. `database.insert` takes an aggregate type, a key and an
+//! event number. `parked_numbers` returns the numbers of the events in `pgoutbox.parked` that have the given state.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -37,6 +40,7 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
     // In DNS rebinding, an attacker points their own domain at this machine, so the browser sees a same-origin request.
     let rebound_host = "Host: evil.example:7432";
     let foreign_origin = "Origin: http://evil.example";
+    // A label names the means by which another website could make a browser send the request. The last request is legitimate.
     for (label, method_and_path, headers, body, expected_status) in [
         ("DNS rebinding", "GET /page.json", &[rebound_host][..], "", 403),
         ("DNS rebinding", "POST /parked", &[rebound_host, JSON_CONTENT_TYPE], SKIP_ALL, 403),
@@ -64,7 +68,7 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
             "{}",
             403,
         ),
-        // This is a CORS preflight request.
+        // This is a CORS preflight request, with which a browser asks whether it may send a cross-origin request.
         ("whether it may", "OPTIONS /parked", &[LOCAL_HOST, foreign_origin], "", 405),
         ("a header in the path", "GET /%0d%0aSet-Cookie:%20a=b", &[LOCAL_HOST], "", 404),
         ("the page itself", "GET /page.json", &[LOCAL_HOST], "", 200),
@@ -74,6 +78,7 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
             response.starts_with(&format!("HTTP/1.1 {expected_status}")),
             "{label}: {method_and_path}: {response}"
         );
+        // No response may set a cookie or allow cross-origin access, and each must forbid framing and content type sniffing.
         let response = response.to_lowercase();
         assert!(
             !response.contains("set-cookie") && !response.contains("access-control"),
