@@ -86,6 +86,7 @@ macro_rules! in_fast_suite {
         $(mod $name {
             #[tokio::test(flavor = "multi_thread")]
             async fn quick() {
+                // `QuickTest` is implemented for each of those signatures, and passes the argument that the function needs.
                 crate::support::QuickTest::run(super::$name).await;
             }
         })+

@@ -7,6 +7,10 @@
 //!
 //! The `setup::start` functions take the topics to check at startup. `event` takes a topic, a key and a value, and
 //! `Broker::read` returns the partition and value of each record. A *probe* starts the sink as `pgoutbox check` does.
+//!
+//! `driver.poison` lists the number and failure of each rejected event, and `blocked_code` returns the error code with which
+//! the sink has reported a topic as blocked. A failure of the class `Fixable` needs an operator. `Broker::shared` creates
+//! topics automatically, whereas `Broker::private` is a single broker that does not.
 
 mod unavailable_broker;
 mod broker;
@@ -113,6 +117,7 @@ async fn run_with_random_rejections(seed: u64) {
     for number in 0..200 {
         let key = format!("key-{}", random() % 9);
         let is_large = random().is_multiple_of(40);
+        // An ordinary event has 20 to 219 bytes, which is well below the topic's limit.
         let size = if is_large { OVERSIZED_BYTES } else { 20 + (random() % 200) as usize };
         let value = [format!("{number}|").as_bytes(), &incompressible_text(size)].concat();
         expected.entry(key.clone()).or_default().push(number);
@@ -146,6 +151,7 @@ fn lz4_config(broker: &Broker) -> KafkaConfig {
 /// Returns random text that `lz4` cannot compress.
 fn incompressible_text(length: usize) -> Vec<u8> {
     let mut random = seeded_generator(length as u64);
+    // Each byte is one of the 64 ASCII characters that start at `0`.
     (0..length).map(|_| b'0' + random().to_le_bytes()[0] % 64).collect()
 }
 

@@ -1,8 +1,13 @@
 //! Tests that the last record of each key is its newest event, even after redeliveries. The receiver is a webhook that
 //! does not deduplicate. It answers 204 to accept an event, 422 to reject it permanently, and 503 when it is unavailable.
 //!
-//! Events are identified by the number in their payload, and most belong to the key `a`. A test that names a sabotage
-//! runs both without and with it, and expects one history for each run.
+//! Events are identified by the number in their payload, and most belong to the key `a`. A *history* lists the accepted events
+//! of that key, including duplicates. A test that names a sabotage runs both without and with it, and expects one history for
+//! each run.
+//!
+//! The outbox's column `seq` numbers its rows from 1. `database.insert` takes an aggregate type, a key and an event number, and
+//! `insert_many` spreads a range of events over 20 other keys. `wait_settled_with_parked` waits until everything is confirmed,
+//! and exactly the given events are parked. The status `HANG` leaves a request unanswered.
 
 mod backfill;
 mod resend;
@@ -122,6 +127,7 @@ impl Fixture {
         wait_until("a delivery", async || self.accepted.lock().contains(&n).then_some(())).await;
     }
 
+    /// Waits until the query `sql` returns a row.
     async fn wait_for_row(&self, sql: &str) {
         wait_until(sql, async || self.outbox.database.sql().value(sql).await).await;
     }
@@ -192,6 +198,7 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one() {
+    // The column `path` selects a row's destination.
     let mut fixture = Fixture::on_private_server(
         "table",
         &format!("{ADD_STATUS_COLUMN}, ADD path text DEFAULT 'first'"),
@@ -200,8 +207,9 @@ async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one()
     .await;
     fixture.set_config("routes.0.path", json!("/${path}"));
 
-    // Events 1 to 3 go to one destination, and 998 rows of event 4 to another. That exceeds the 1,000 rows that may wait
-    // for their mark, so the relay marks all but the locked row and the newest row of each destination.
+    // Events 1 to 3 go to one destination, and 998 rows of event 4 to another. The relay normally leaves a key's rows unmarked
+    // while an earlier one is locked, but does so for at most 1,000 rows.
+    // These 1,001 exceed that limit, so the relay marks all but the locked row and the newest row of each destination.
     fixture.insert_events(1..=3).await;
     let locker = fixture.outbox.database.connect().await;
     locker.run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, path)
@@ -209,6 +217,7 @@ async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one()
     locker.run(LOCK_FIRST_ROW).await;
 
     let mut relay = fixture.start_relay();
+    // All but three of the 1,001 rows get marked.
     fixture.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) >= 998").await;
     relay.terminate().await;
     locker.run("COMMIT").await;
@@ -241,7 +250,8 @@ async fn a_new_event_that_reuses_the_id_of_a_locked_row_is_sent() {
     let locker = fixture.outbox.database.connect().await;
     locker.run(LOCK_FIRST_ROW).await;
     let mut relay = fixture.start_relay();
-    // The stored state, in the column `resend`, lists the locked row as processed but not yet marked.
+    // Wait until the stored state lists the locked row as processed but not yet marked. Despite its name, the column `resend`
+    // holds that state.
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE resend::text LIKE '%unmarked%'").await;
     relay.terminate().await;
 
@@ -263,13 +273,15 @@ async fn a_row_that_is_locked_during_a_switch_to_polling_is_marked_later() {
     fixture.wait_for_row("SELECT 1 FROM outbox WHERE seq = 2 AND processed_at IS NOT NULL").await;
     assert_eq!(fixture.delivery_history().await, [1, 2]);
     locker.run("COMMIT").await;
+    // The third row is the sentinel event that `delivery_history` has written.
     fixture.wait_for_row("SELECT 1 FROM outbox HAVING count(processed_at) = 3").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_table_resumes_its_read_at_the_cursor() {
     let run = async |mut fixture: Fixture| {
-        // The other keys fill the small window, so the read stops midway. Without its cursor, it would repeat event 1.
+        // The events of the other keys fill the small window, so the poller stops in the middle of the table. Its *cursor* records
+        // how far it has read. The sabotage forgets the cursor when the table is suspended, and so repeats event 1.
         fixture.set_config("source.postgres.window", json!({"events": 4}));
         fixture.respond_by_event_number(|n| if n < FIRST_OTHER_KEY_EVENT { 204 } else { 503 });
         fixture.insert_events([1]).await;
@@ -339,7 +351,8 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
     let mut relay = fixture.start_relay();
     fixture.wait_for_delivery(1).await;
 
-    // Cut the relay off from PostgreSQL. Once its lease has expired, at most one request in flight may still arrive.
+    // A polling relay owns the outbox through a *lease*, which it must renew before the time in `held_until`. Cut it off from
+    // PostgreSQL. Once the lease has expired, at most one request in flight may still arrive.
     proxy.freeze();
     fixture
         .wait_for_row(
@@ -413,7 +426,8 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
     );
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
 
-    // The lock keeps the window full until the relay has seen an outage.
+    // The webhook rejects 121 events, and is unavailable for their dead letters. The lock keeps the relay from parking those, so
+    // they fill the window of 50 until the relay logs an outage. Event 1, which follows them, must still arrive afterwards.
     let locker = fixture.outbox.database.connect().await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;
     fixture.outbox.insert_many(FIRST_OTHER_KEY_EVENT..FIRST_OTHER_KEY_EVENT + 120).await;
@@ -427,6 +441,7 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
 #[tokio::test(flavor = "multi_thread")]
 async fn recover_warns_before_it_repeats_events_to_a_webhook() {
     let fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    // The warning is recognized by its mention of the header `webhook-id`, by which a receiver may deduplicate events.
     let warns = |command| {
         Relay::run_command_line(&fixture.outbox.settings, command).contains("`webhook-id`")
     };

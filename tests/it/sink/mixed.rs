@@ -28,6 +28,7 @@ async fn each_event_goes_to_its_broker_and_the_position_waits_for_both(version: 
     let end = fixture.database.wal_end().await;
     fixture.database.wait_confirmed(end).await;
 
+    // The orders have the even numbers, from 0, and the payments the odd ones, from 1. Each sink therefore gets 25 events.
     let expected = |from| (from..50).step_by(2).map(|n| format!("{{\"n\": {n}}}"));
     let mut kafka = Reader::new(&fixture.topics);
     let orders: Vec<_> = kafka.read_to_end().iter().map(|it| it.text().to_owned()).collect();
@@ -76,6 +77,7 @@ async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
     assert_eq!(readiness_code, 503);
     assert_eq!(deduplicated_bodies(reader.messages()), [r#"{"n": 2}"#]);
     let first_commit_end = fixture.database.commit_end_lsns().await[0];
+    // The slot must not be confirmed past the unroutable event 0, which is the first commit.
     assert!(
         fixture.database.confirmed().await < Some(first_commit_end),
         "confirmed what was returned"
@@ -87,10 +89,12 @@ async fn an_unroutable_event_halts_only_its_own_key(version: RabbitVersion) {
     fixture.database.wait_confirmed(end).await;
     let read = reader.read_to_end().await;
     assert_eq!(deduplicated_bodies(read), [r#"{"n": 2}"#, r#"{"n": 0}"#, r#"{"n": 1}"#]);
+    // This metric counts the relay's own retries, here those of event 0. It must exist, and be at least 1.
     assert!(relay.metric("pgoutbox_events_resent_total", &[r#"sink="tasks""#]).await >= Some(1.0));
 }
 
-/// The nack of a full queue looks like any other. After ten of them, the relay's status names the destination.
+/// A nack does not say that a queue is full, so the relay just retries. After ten failed attempts, its status reports the
+/// destination as blocked.
 async fn a_full_queue_is_reported_as_blocked_and_resumes_when_drained(version: RabbitVersion) {
     let fixture = Fixture::new(version, "full").await;
     let limits = json!({"x-max-length": 1, "x-overflow": "reject-publish"});
@@ -153,8 +157,8 @@ impl Fixture {
         let replication_factor = 1;
         topics.create("order", partitions, replication_factor, &[]).await;
         let rabbit = Rabbit::create(version, name_hint);
-        rabbit.create_exchange(EXCHANGE, "direct", json!({}));
-        rabbit.create_queue("payments", QueueKind::Quorum, json!({}));
+        rabbit.create_exchange(EXCHANGE, "direct", /* arguments */ json!({}));
+        rabbit.create_queue("payments", QueueKind::Quorum, /* arguments */ json!({}));
 
         let payments = json!({
             "match": {"aggregate_type": "payment"},
@@ -168,7 +172,7 @@ impl Fixture {
             .with("routes", Value::from(vec![payments, orders]))
             .halting();
         Relay::init(&settings, &database.admin_url());
-        // The tests use this second slot to read the LSN of each commit.
+        // The *witness* is a second slot, from which `commit_end_lsns` reads the end LSN of each transaction, in commit order.
         database.create_witness_slot().await;
         Self { settings, database, topics, rabbit }
     }

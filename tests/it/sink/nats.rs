@@ -2,6 +2,13 @@
 //!
 //! `SinkOutbox::create` takes the settings of the sink `out` and of its route, and initializes an empty outbox.
 //! `wait_settled_with_parked` waits until everything is confirmed, and exactly the events with the given numbers are parked.
+//!
+//! `NatsServer::start` takes extra lines for the server's configuration file. `streams.create` takes a stream's name and
+//! settings, and a stream without `subjects` stores the subject of its own name. The default route sends to subjects below
+//! `outbox.`, and the sink's `create_stream` creates the stream `OUTBOX`.
+//!
+//! `database.insert` takes an aggregate type, a key and an event number, and `insert_many` a range of numbers. `run_pgoutbox`
+//! returns whether a command succeeded, and its output. `Certificates::new` takes a CA name and a host.
 
 use serde_json::json;
 
@@ -142,6 +149,7 @@ async fn logins_work_over_mutual_tls() {
     let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
     let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
 
+    // Each case has the server's `authorization` block, the sink's matching login, and the name of the secret in that login.
     for (authorization, mut sink, secret_setting) in [
         (
             json!({"user": "u", "password": "p"}),
@@ -226,7 +234,14 @@ async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
     browser.wait_for("#events ol", &destinations).await;
 
     // Event 3 is padded beyond the stream's `max_msg_size`.
-    outbox.insert_with_padding_and_headers("a", 3, 1000, json!({})).await;
+    outbox
+        .insert_with_padding_and_headers(
+            /* key */ "a",
+            /* number */ 3,
+            /* padding bytes */ 1000,
+            json!({}),
+        )
+        .await;
     let letter =
         wait_until("the dead letter", async || streams.read("dead", FROM_START).await.pop()).await;
     assert_eq!(event_number_in(&letter.body), 3);
@@ -309,7 +324,7 @@ async fn a_created_stream_passes_check_on_a_single_server_and_in_a_cluster() {
         let mentions =
             |severity| checked.findings(severity).iter().any(|it| it.contains("stream `OUTBOX`"));
         assert!(!mentions("warning"), "{checked:?}");
-        // Only on a single server does `check` comment on the stream, and that is not a warning.
+        // On a single server, the stream has only one replica, which `check` mentions in a finding of the severity `ok`.
         assert_eq!(mentions("ok"), replicas == 1, "{checked:?}");
         let stream = server.streams().await.api("INFO.OUTBOX", json!({})).await;
         assert_eq!(stream["config"]["num_replicas"], replicas);

@@ -29,6 +29,8 @@ impl SinkOutbox {
     pub(super) async fn create_in(database: Database, sink: Value, route: Value) -> Self {
         database.create_outbox().await;
         database.sql().run("ALTER TABLE outbox ADD headers jsonb, ADD seq bigserial").await;
+        // Replace the default sink, which prints events. `with_short_waits` limits the relay's backoff to 3 s, and makes it park
+        // held events after 1 s.
         let settings = Settings::stdout(&database)
             .with("sinks.out", sink)
             .with("routes", json!([route]))

@@ -2,6 +2,9 @@
 //!
 //! An event's aggregate type is its routing key. The queue `billing` subscribes to `order`, and none subscribes to `view`.
 //! `insert` takes the aggregate type, the aggregate ID and the number that identifies the event.
+//!
+//! The RabbitMQ sink is named `tasks`. `bind` takes an exchange, a queue and a routing key. `check` runs `pgoutbox check`,
+//! and `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
 
 use serde_json::{Value, json};
 
@@ -18,7 +21,8 @@ on_rabbitmq!(
     a_full_queue_does_not_flood_a_healthy_one_with_duplicates,
 );
 
-/// `unroutable: drop` must not drop events that the broker returns only because a queue in `create` was deleted.
+/// If a queue that the sink's `create` setting names is deleted, the broker returns its events as unroutable. The relay must
+/// then declare the queue again, and not drop those events, even with `unroutable: drop`.
 async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVersion) {
     let fixture = Fixture::new(version, "deleted").await;
     // The relay needs these permissions to declare the queue itself.
@@ -39,6 +43,7 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
         fixture.database.insert("order", "a", n).await;
     }
     fixture.wait_settled().await;
+    // Event 1 was deleted with the old queue.
     assert_eq!(fixture.read("billing").await, [2, 3, 4]);
 }
 
@@ -59,6 +64,7 @@ async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(versi
     fixture.wait_settled().await;
     assert_eq!(fixture.read("billing").await, [3]);
     let dropped = relay.metric("pgoutbox_events_dropped_total", &[r#"by="unroutable""#]).await;
+    // Both `view` events are dropped, including the one that the first relay could not deliver.
     assert_eq!(dropped, Some(2.0));
     check(&settings)
         .await
@@ -85,6 +91,7 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
 
     relay.terminate().await;
     let _relay = Relay::streaming(&fixture.settings).await;
+    // The new process cannot know whether an attempt of its predecessor reached the broker, so it warns.
     let warning = skip("a");
     assert!(warning.contains("1 skipped event may already have reached the broker"), "{warning}");
 }
@@ -108,7 +115,8 @@ async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: Rabb
     fixture.rabbit.delete_queue("full");
     fixture.wait_settled().await;
     let mut received = fixture.read("billing").await;
-    // If every attempt had also reached the healthy queue, it would have at least 600 messages.
+    // If all five rejected attempts and the successful one had reached the healthy queue, it would have at least 600 messages
+    // for the 100 events. The limit allows for a few copies of each event, but is well below that.
     assert!(received.len() < 350, "{} messages", received.len());
     received.sort_unstable();
     received.dedup();

@@ -1,5 +1,6 @@
 //! Drives a headless Chromium for the tests of the web UI. It speaks the DevTools protocol, whose messages are
-//! NUL-terminated JSON, over two named pipes. Every wait panics if it makes no progress for a long time.
+//! NUL-terminated JSON, over two named pipes. Every wait panics if it makes no progress for a long time:
+//! `wait_while_progressing` calls its closure until that returns `Ok`, and counts each change of the `Err` value as progress.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -77,6 +78,7 @@ impl Browser {
             _dir: dir,
         };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"})).await;
+        // With `flatten`, commands for the page use the same pipe as those for the browser, and carry a `sessionId`.
         let attach = json!({"targetId": page["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", attach).await;
         browser.session = Some(session["sessionId"].as_str().unwrap().to_owned());

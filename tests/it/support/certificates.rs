@@ -1,4 +1,7 @@
 //! Creates a certificate authority (CA) for one TLS test, and issues server and client certificates as PEM files.
+//!
+//! The files and their temporary directory belong to the *server account*, the operating system user that runs the tests'
+//! servers, so that those servers can read the private keys.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

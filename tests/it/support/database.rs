@@ -49,7 +49,7 @@ pub(crate) struct Walsender {
 impl Database {
     /// Creates a database on a shared server. `name_hint` becomes part of its name.
     pub(crate) async fn create(server: Server, name_hint: &str) -> Self {
-        Self::create_with(server, name_hint, "").await
+        Self::create_with(server, name_hint, /* options */ "").await
     }
 
     /// Creates a database on a shared server, with further `options` for `CREATE DATABASE`.
@@ -62,7 +62,9 @@ impl Database {
     /// Creates a database on a private server.
     pub(crate) async fn create_on(cluster: &Cluster, name_hint: &str) -> Self {
         let is_on_shared_server = false;
-        Self::create_database_and_role(cluster.clone(), name_hint, is_on_shared_server, "").await
+        let no_options = "";
+        Self::create_database_and_role(cluster.clone(), name_hint, is_on_shared_server, no_options)
+            .await
     }
 
     async fn create_database_and_role(
@@ -158,8 +160,8 @@ impl Database {
 
     /// Returns the slot's `confirmed_flush_lsn`, or `None` while there is no slot.
     ///
-    /// The relay confirms a position one byte short if it has not stored it (docs/internals/design.md, rule 7). WAL
-    /// records are aligned to 8 bytes, so the query recognizes such a position by its remainder of 7, and rounds it up.
+    /// The relay may confirm a tagged position, one byte before the real one. This adds that byte back, so that tests can compare
+    /// the result with the end of a commit. WAL records are aligned to 8 bytes, so such a position has the remainder 7.
     pub(crate) async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
@@ -218,7 +220,7 @@ impl Database {
             let walsender = self.walsender().await.expect("a connection of the slot");
             reply_times.insert(walsender.reply_time.clone());
             check(walsender).await;
-            // The first reply time is from before this call.
+            // Each status update has its own reply time. The first one in the set is from before this call, and does not count.
             (reply_times.len() > count).then_some(())
         })
         .await;

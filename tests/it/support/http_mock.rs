@@ -29,7 +29,8 @@ impl HttpMock {
                 recorded.lock().unwrap().push(request);
 
                 let length = body.len();
-                // The TTL header lets the mock act as EC2's instance metadata service, which returns a token's lifetime.
+                // Clients ignore the reason phrase, so every status gets the arbitrary word `So`. The TTL header lets the mock act as EC2's
+                // instance metadata service, which returns a token's lifetime in seconds.
                 let head = format!(
                     "HTTP/1.1 {status} So\r\nContent-Length: {length}\r\nConnection: close\r\n\
                      x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n"

@@ -1,5 +1,7 @@
 //! Runs a standalone Kafka Connect worker with Debezium. `make parity` compares the relay's messages with Debezium's, and
 //! `make compare` compares their performance.
+//!
+//! The worker runs as the *server account*, the operating system user of the tests' servers, which therefore owns its files.
 
 use std::fs;
 use std::path::Path;
@@ -116,8 +118,13 @@ impl KafkaConnect {
     }
 
     pub(crate) async fn delete_connector(&self, connector: &str) {
-        let answer =
-            http::exchange(self.port, "DELETE", &format!("/connectors/{connector}"), "").await;
+        let answer = http::exchange(
+            self.port,
+            "DELETE",
+            &format!("/connectors/{connector}"),
+            /* body */ "",
+        )
+        .await;
         assert!(answer.as_ref().is_some_and(|(code, _)| *code == 204), "{answer:?}");
     }
 

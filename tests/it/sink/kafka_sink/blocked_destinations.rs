@@ -3,6 +3,10 @@
 //!
 //! The driver's `policy` says whether it drops or parks a rejected event, and `poison` lists the rejections with their
 //! failures. `blocked_code` returns the error code with which the sink has reported a topic as blocked.
+//!
+//! A failure of the class `Poison` blames the event, and one of the class `Fixable` blames something that an operator must
+//! fix. `setup::start` takes the topics that the sink knows at startup, and `event` takes a topic, a key and a value. Each
+//! driver numbers its events from 0.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -49,6 +53,7 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
     let settled_in_topic = |driver: &SinkDriver| driver.settled_count() - 1;
     let settled = settled_in_topic(&driver);
     let resets = driver.resets;
+    // The first 100 events are settled, and of the second 100 only those of the healthy partition.
     assert!((101..200).contains(&settled), "the other partition's: {settled}");
 
     // The next hundred events have the same keys, so equally many go to the healthy partition.
@@ -61,6 +66,7 @@ async fn an_unavailable_partition_returns_its_events_and_blocks_no_other() {
     broker.restart_second().await;
     driver.run_until_settled().await;
     assert!([&topic, &replicated].iter().all(|it| driver.blocked_code(Some(it)).is_none()));
+    // The 300 events are spread evenly over ten keys, so each key has 30.
     for (key, numbers) in deduplicated_numbers_by_key(broker.read_keyed(&topic)) {
         assert!(numbers.is_sorted() && numbers.len() == 30, "{key}: {numbers:?}");
     }
@@ -106,7 +112,8 @@ async fn a_raised_size_limit_is_tried_immediately_on_request() {
     driver.run_until_settled().await;
     assert_eq!(driver.parked_count(), 1);
 
-    // The broker applies a new limit some time after the controller has accepted it. The other sink finds out when.
+    // The broker applies a new limit some time after the controller has accepted it. A second sink retries an oversized event
+    // until then, so that the sink under test needs only one retry.
     broker.configure_topic(&topic, &[("max.message.bytes", "5000")]).await;
     other_sink.push([event(&topic, "other", vec![b'2'; OVERSIZED_BYTES])]);
     wait_until("the broker to apply the higher limit", async || {

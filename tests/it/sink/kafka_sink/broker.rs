@@ -15,7 +15,8 @@ use crate::support::{
 /// A topic's name.
 pub(crate) type Topic = Arc<str>;
 
-/// The index of the second broker of a pair.
+// A private cluster identifies its brokers by these indexes.
+const FIRST_BROKER: usize = 0;
 const SECOND_BROKER: usize = 1;
 
 pub(crate) struct Broker {
@@ -67,7 +68,9 @@ impl Broker {
     /// Creates a topic with one partition and two replicas.
     pub(crate) async fn create_replicated_topic(&self, config: &[(&str, &str)]) -> Topic {
         let name = self.unused_topic_name();
-        Topics::named(&self.address, &name).create("", 1, 2, config).await;
+        let partitions = 1;
+        let replicas = 2;
+        Topics::named(&self.address, &name).create("", partitions, replicas, config).await;
         name
     }
 
@@ -77,7 +80,7 @@ impl Broker {
 
     /// Sends a signal to the first broker of a borrowed cluster. `STOP` makes it hang.
     pub(crate) fn signal(&self, signal: &str) {
-        self.pooled.as_ref().expect("a private broker").signal(0, signal);
+        self.pooled.as_ref().expect("a private broker").signal(FIRST_BROKER, signal);
     }
 
     /// Starts a dedicated broker that also has TLS listeners.

@@ -45,18 +45,22 @@ async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
     driver.push([event(&topic, "k", vec![0])]);
     driver.run_until_settled().await;
 
-    // The sink replaces its producer, which it reports as a reset.
+    // When the sink notices the deletion, it replaces its producer with one that does not know the topic. The driver counts such
+    // replacements in `resets`.
     let resets = driver.resets;
     broker.delete_topic(&topic).await;
     driver.run_until("a producer without the topic", |driver| driver.resets > resets).await;
     // This is long enough for five metadata refreshes, none of which may recreate the topic.
     driver.run_for(Duration::from_secs(1)).await;
+    // `Topics` addresses a topic by a prefix and a suffix, and here the prefix is the whole name.
     let no_suffix = "";
     assert!(!topics.exists(no_suffix));
+    // No event is waiting for the missing topic, so the sink must not report it as blocked.
     assert_eq!(driver.blocked_code(Some(&topic)), None);
 
     driver.push((1..20).map(|number| event(&topic, "k", vec![number])));
     driver.run_until_settled().await;
+    // Event 0 was deleted with the old topic.
     assert_eq!(deduplicated_first_bytes(&broker, &topic), Vec::from_iter(1..20));
     driver.stop().await;
 }

@@ -2,6 +2,10 @@
 //!
 //! Starting a sink returns a *driver*, which takes the relay's place. `create_topic` takes the partition count and the
 //! topic's settings. An `event` is built from its topic, key and value.
+//!
+//! The broker has one listener for each kind of login. `Plain` has no TLS, `Tls` needs no login, `Mutual` requires a client
+//! certificate, and `Scram` accepts the user `relay` with the password `secret`. Error codes such as `_SSL` are librdkafka's.
+//! A `Fixable` failure needs an operator, whereas a `Transient` one may pass by itself.
 
 use std::fs;
 use std::time::Duration;
@@ -17,7 +21,8 @@ use crate::support::{Certificates, KafkaListener};
 /// All cases share one broker, because a broker is slow to start.
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_and_scram_accept_valid_logins_and_explain_invalid_ones() {
-    let certificates = Certificates::new("pgoutbox tests", "127.0.0.1");
+    let certificates =
+        Certificates::new(/* CA name */ "pgoutbox tests", /* host */ "127.0.0.1");
     let broker = Broker::with_tls(&certificates).await;
     let path = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
     let ca_file = path(certificates.ca_certificate());
@@ -82,6 +87,7 @@ async fn assert_password_file_is_reread(broker: &Broker, login: &[(&str, &str)])
     fs::write(file.path(), "secret").unwrap();
     let mut driver = setup::start_with_config(&config, &[&topic]).await.expect("the sink starts");
 
+    // Keep sending until a new connection has failed with the wrong password.
     fs::write(file.path(), "wrong").unwrap();
     while driver.is_connected() {
         driver.push([event(&topic, "k", vec![1])]);

@@ -4,6 +4,12 @@
 //! A broker that has forgotten an idempotent producer accepts any sequence number, so a batch can overtake a failed
 //! one. Brokers expire producers by record timestamps. An event is *old* if its timestamp could cause that, and the
 //! sink must then keep only one batch in flight per partition.
+//!
+//! The *expiry* is how long a broker remembers an idle producer. The sink reads it from the broker's settings, and sends
+//! several batches at once only if it knows and trusts that value.
+//!
+//! `Fixture::new` takes the topic's partition count and the age of the events. `proxy.faults()` selects the behavior to
+//! imitate, and `proxy.produced()` returns statistics of the Produce requests.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -40,19 +46,21 @@ async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_brokers_producer_expiry_decides_which_events_are_old() {
-    // With an expiry of 40 minutes, a record is old after 10 minutes instead of 30.
+    // A record is old after a quarter of the expiry, but after 30 minutes at the latest. With this expiry of 40 minutes, it is
+    // old after 10.
     let properties = vec![("producer.id.expiration.ms", "2400000".to_owned())];
     let broker =
         Broker::start_dedicated(&KafkaOptions { properties, ..KafkaOptions::default() }).await;
     let mut fixture = Fixture::with_broker(broker, 1, Duration::ZERO).await;
     let mut driver = fixture.start_and_deliver_event_0().await;
 
-    // A second batch in flight shows that the sink has learned an expiry.
+    // Event 2 is sent while event 1 is unanswered, which the sink does only after it has read the broker's expiry.
     fixture.proxy.hold_responses();
     fixture.send(&mut driver, 1..2).await;
     fixture.event_age = Duration::from_secs(20 * 60);
     fixture.send(&mut driver, 2..3).await;
 
+    // Event 2 has an age of 20 minutes, so it is old, and the sink must not send event 3 until event 2 is answered.
     let earlier_requests = fixture.proxy.produced().requests;
     driver.push(fixture.events(3..4));
     driver.run_for(Duration::from_millis(500)).await;
@@ -77,7 +85,8 @@ async fn redpanda_gets_one_batch_at_a_time_and_a_long_request_timeout() {
     fixture.proxy.faults().has_redpanda_id = true;
     fixture.assert_order_survives_a_forgotten_producer().await;
 
-    // The sink creates its first producer before it knows the cluster, and must replace it.
+    // Redpanda gets a request timeout of 30 s. The sink creates its first producer with a shorter one, before it has recognized
+    // Redpanda, so it must have replaced that producer before the first request.
     assert_eq!(fixture.proxy.produced().first_timeout_ms, Some(30_000));
 }
 
@@ -127,7 +136,8 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
         setup::start_with_config(&config, &[&fixture.topic]).await.expect("the sink starts");
 
     for number in 0..EVENTS {
-        // The period is prime, so that the large events fall on different partitions.
+        // The pattern of sizes repeats every 397 events. That is no multiple of the partition count, so the large events fall on
+        // different partitions in each repetition.
         let size = match number % 397 {
             // This event exceeds `batch.size`.
             100 => 10_000,
@@ -146,6 +156,7 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
 
     let produced = fixture.proxy.produced();
     assert_eq!(produced.max_in_flight_per_partition, 1, "{produced:?}");
+    // A request must have at least ten records on average.
     assert!(produced.records >= 10 * produced.requests, "the batches are small: {produced:?}");
     let mut expected = Vec::from_iter(0..EVENTS);
     expected.sort_by_key(|number| number % PARTITIONS);
@@ -162,8 +173,8 @@ async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
 
         for numbers in [0..1, 1..50, 50..51, 51..100] {
             driver.push(fixture.events(numbers));
-            // A reset makes the driver enqueue its unacknowledged events again.
-            // A sink that redelivers these events would never finish.
+            // If the sink mistook a missing offset for a failure, it would ask for its events again and again, which the driver counts
+            // in `resets`. Give up after a few of those, so that the assertion below fails instead of the test hanging.
             let is_done = |driver: &SinkDriver| driver.unsettled_count() == 0 || driver.resets > 3;
             driver.run_until("the acknowledgements", is_done).await;
         }
@@ -221,6 +232,7 @@ async fn topics_are_checked_on_a_service_without_describe_configs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_waits_out_the_connection_rate_limit_of_msk() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
+    // The first two logins fail with the message of Amazon MSK's connection rate limit.
     fixture.proxy.faults().login_errors = vec!["[446c81dc]: Too many connects"; 2];
     let config = fixture.config(&[
         ("security.protocol", "sasl_plaintext"),
@@ -281,8 +293,9 @@ impl Fixture {
         driver
     }
 
-    /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that the proxy holds back.
-    /// The event is alone in its batch, because librdkafka sends nothing behind five or more unacknowledged records.
+    /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that the proxy holds back. Only one
+    /// event is sent, so that later batches could still overtake it: librdkafka sends no further batch to a partition that has
+    /// five or more unacknowledged records.
     async fn forget_producer_and_reject_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);
@@ -306,7 +319,7 @@ impl Fixture {
         driver.stop().await;
     }
 
-    /// Enqueues events, and runs the relay until the proxy has received another Produce request.
+    /// Enqueues events, and runs the driver until the proxy has received another Produce request.
     async fn send(&self, driver: &mut SinkDriver, numbers: Range<u32>) {
         let earlier_requests = self.proxy.produced().requests;
         driver.push(self.events(numbers));

@@ -50,6 +50,7 @@ async fn start_driver(
             max_event_size: 1 << 20,
             topics,
             is_dry_run: is_probe,
+            // The start fails if no broker answers.
             needs_broker: true,
             mailbox,
             metrics,
@@ -58,7 +59,7 @@ async fn start_driver(
     .await
 }
 
-/// Builds an event with the message key `key`, the fixed event ID `id`, and no ordering key.
+/// Builds an event with the Kafka message key `key` and no ordering key. Its event ID is always the literal text `id`.
 pub(crate) fn event(topic: &Topic, key: &str, value: Vec<u8>) -> RoutedEvent {
     RoutedEvent {
         key: Some(key.to_owned().into()),

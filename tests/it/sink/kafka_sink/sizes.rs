@@ -5,6 +5,9 @@
 //!
 //! The driver's `policy` says whether it parks or drops a rejected event, and its `poison` lists every rejection by event
 //! number. `event` takes a topic, a key and a value. The number in `size_limited_topic` is the partition count.
+//!
+//! `OVERSIZED_BYTES` is 3,000. A failure has the class `Poison` if the event is known to be undeliverable.
+//! `deduplicated_numbers_by_key` groups the numbers at the start of the records' values by key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,6 +52,7 @@ async fn oversized_events_are_parked_without_replacing_the_producer() {
         driver.push([numbered_event(&topic, number)]);
     }
     driver.run_until_settled().await;
+    // Every tenth of the 2,000 events is oversized. They share no key with the others, so exactly those 200 are parked.
     assert_eq!(
         (driver.resets, driver.parked_count()),
         (resets_before, 200),
@@ -87,6 +91,7 @@ async fn the_sink_and_the_broker_agree_on_the_size_limit_to_the_byte() {
     assert_eq!(driver.resets, resets_before, "no broker has refused anything");
     let largest = broker.read(&topic).iter().map(|(_, value)| value.len()).max();
     let largest = largest.expect("some fit");
+    // The overhead of the batch and the record is less than 100 bytes.
     assert!(largest > 1900, "{largest}");
     assert!(driver.poison.iter().all(|(_, failure)| failure.class() == FailureClass::Poison));
     driver.stop().await;
@@ -124,13 +129,15 @@ async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
     }
     driver.run_until_settled().await;
     assert_eq!(driver.parked_count(), 100);
+    // Each oversized event that reaches the broker costs a producer, so the sink may try only a small share of the 100.
     assert!(
         driver.resets - resets_before < 20,
         "{} producers for a hundred",
         driver.resets - resets_before
     );
 
-    // Those that the broker rejected are poison. The sink only suspects the others, and does not send them.
+    // The events that the broker has rejected are poison. The sink rejects the other large events without sending them. It
+    // cannot know their compressed size, so it reports them only as `maybe_too_large`.
     let is_poison = |failure: &Failure| failure.class() == FailureClass::Poison;
     assert!(driver.poison.iter().any(|(_, failure)| is_poison(failure)));
     let suspected = driver.poison.iter().find(|(_, failure)| !is_poison(failure));

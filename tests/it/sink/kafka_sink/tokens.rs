@@ -1,4 +1,8 @@
 //! Tests how the Kafka sink authenticates with short-lived tokens (SASL OAUTHBEARER), against brokers that verify them.
+//!
+//! A `TokenServer` is an OIDC endpoint, and `TokenCheck::Keys` makes the broker verify tokens with that server's public keys.
+//! Starting a sink returns a *driver*, which takes the relay's place. `event` takes a topic, a key and a value. A failure of
+//! the class `Fixable` needs an operator.
 
 use std::time::Duration;
 
@@ -13,8 +17,8 @@ use super::broker::Broker;
 use super::login::{assert_delivers, expect_start_failure};
 use super::setup::{self, event};
 use crate::support::{
-    Database, KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay as Program, Server,
-    Settings, TokenCheck, TokenServer, Topics, wait_while_progressing,
+    Database, KafkaListener, KafkaOptions, PrivateKafka, Reader, Relay, Server, Settings,
+    TokenCheck, TokenServer, Topics, wait_while_progressing,
 };
 
 /// All cases share one broker, because a broker is slow to start. The valid client secret is `hush hush`, and no
@@ -55,7 +59,8 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
         .expect("the sink starts");
     driver.push([event(&topic, "k", vec![1])]);
     driver.run_until_settled().await;
-    // Once five tokens have been issued, the sink's first two SASL sessions have expired.
+    // Stay idle until the sink has fetched five tokens, by which time its first tokens and their SASL sessions have expired.
+    // `Err` reports the count so far, and the wait times out only if that stops changing.
     wait_while_progressing("tokens to be renewed", async || match server.issued_count() {
         issued if issued >= 5 => Ok(()),
         issued => Err(issued),
@@ -68,7 +73,8 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     driver.stop().await;
 
     // The reader behind `verify` and `trace` authenticates with tokens too.
-    let logs = TopicLogs::connect(&oidc_config("hush hush"), "reader").await.unwrap();
+    let logs =
+        TopicLogs::connect(&oidc_config("hush hush"), /* client ID */ "reader").await.unwrap();
     // A span is the range of offsets to read in one partition.
     let spans = logs.spans(&topic, /* since */ None).await.unwrap();
     let headers = WantedHeaders { ids: vec![], extra: vec![] };
@@ -87,7 +93,8 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
     }
 }
 
-/// The broker imitates Amazon MSK: it recomputes the URL's signature, with the secret access key `hush`.
+/// With Amazon MSK's IAM authentication, the token is a URL that the client signs with its AWS credentials. The test's broker
+/// imitates MSK, and verifies that signature with the secret access key `hush`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
     let tokens = Some(TokenCheck::SignedUrls);
@@ -99,7 +106,7 @@ async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
     let database = Database::create(Server::Newest, "msk").await;
     database.create_outbox().await;
     let settings = Settings::new(&database, &topics);
-    Program::init(&settings, &database.admin_url());
+    Relay::init(&settings, &database.admin_url());
 
     let settings = settings
         .with("sinks.events.kafka.brokers", json!([kafka.brokers_of(KafkaListener::Token)]))
@@ -112,7 +119,7 @@ async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
             ("AWS_ACCESS_KEY_ID", "AKID"),
             ("AWS_SECRET_ACCESS_KEY", secret),
         ];
-        Program::start_with(&settings, &[], &environment)
+        Relay::start_with(&settings, /* arguments */ &[], &environment)
     };
 
     let mut refused = start("wrong");
@@ -121,7 +128,7 @@ async fn a_url_signed_with_aws_credentials_authenticates_the_relay() {
 
     let mut relay = start("hush");
     relay.wait_state("streaming").await;
-    database.insert("order", "a", 1).await;
+    database.insert("order", /* key */ "a", /* event number */ 1).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(1);
     assert_eq!(relay.terminate().await.code(), Some(0));

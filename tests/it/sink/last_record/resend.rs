@@ -6,6 +6,11 @@
 //!
 //! `Fixture::new` takes the source mode, `wal` or `table` (polling), and DDL that alters the outbox. The fixture's `accepted`
 //! lists the numbers of the events that the webhook has accepted, in order. `resend` without flags follows the current resend.
+//!
+//! `respond_by_event_number` chooses the webhook's status for each event, and `wait_for_row` waits until a query returns a
+//! row. The events go to the path `/events`, and commands print their key as `order/a`. The column `seq` numbers the rows
+//! from 1. `resend --incomplete` *repairs* the incomplete keys by sending their remaining events, and `resend --dismiss` only
+//! removes them from the list.
 
 use serde_json::json;
 
@@ -25,7 +30,8 @@ impl Fixture {
         relay
     }
 
-    /// Runs a command, and checks its exit code and a part of its output.
+    /// Runs `pgoutbox` with the arguments in `command`, and asserts that it exits with `code` and prints `text`. An empty `text`
+    /// accepts any output.
     #[track_caller]
     pub(super) fn assert_exit_and_output(&self, code: i32, command: &str, text: &str) {
         let words = Vec::from_iter(command.split(' '));
@@ -40,8 +46,8 @@ impl Fixture {
 
     /// Starts a resend with the flags in `selection`, and returns once event 2 has arrived and event 3 has failed.
     ///
-    /// The relay abandons the key after four attempts, which take 6 s. The caller must prevent those attempts, for example
-    /// by stopping the relay, before it runs a command.
+    /// The relay abandons the key after four attempts, which take 6 s. A command may take longer than that, so
+    /// the caller must first keep the resend stuck, for example by stopping the relay.
     pub(super) async fn start_resend_stuck_at_event_3(&self, selection: &str) {
         self.respond_by_event_number(|n| if n == 3 { 401 } else { 204 });
         self.assert_exit_and_output(0, &format!("resend {selection} --no-wait"), "");
@@ -110,6 +116,7 @@ async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
     fixture.respond_by_event_number(|_| 204);
     proxy.resume();
 
+    // The row of the newest event is gone, so no further resend can complete the key. It stays listed until it is dismissed.
     fixture.assert_exit_and_output(1, "resend", "was deleted");
     fixture.assert_exit_and_output(0, "resend --all", "3 of 3 events");
     fixture.assert_exit_and_output(1, "resend --incomplete", "--dismiss");
@@ -169,6 +176,7 @@ async fn a_resend_follows_a_renamed_table_and_restarts_if_the_ordering_key_chang
     fixture.respond_by_event_number(|_| 204);
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.assert_exit_and_output(0, "resend", "done");
+    // Events 1 and 2 were resent before the stop. The changed `order_by` then made the resend start over.
     assert_eq!(*fixture.accepted.lock(), [1, 2, 1, 2, 3, 4]);
     fixture.assert_key_ends_on(4);
 }
@@ -190,6 +198,7 @@ async fn statements_keep_their_order_without_an_identity_column() {
         .run("CREATE INDEX reversed ON outbox (payload DESC); CLUSTER outbox USING reversed")
         .await;
     fixture.assert_exit_and_output(0, "resend --all", "does not record insertion order");
+    // The first 3 is the last streamed event. The resend follows in the order of the inserts, and not in the physical order.
     assert!(fixture.accepted.lock().ends_with(&[3, 1, 2, 3]), "{:?}", fixture.accepted.lock());
 }
 
@@ -199,7 +208,8 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
     let database = &fixture.outbox.database;
 
-    // The list holds 1,000 keys. Each of 1,001 keys gets two events, and the resend of its second one is rejected.
+    // The list of incomplete keys holds at most 1,000. Each of 1,001 keys gets two events, 2,002 in total. The second event of
+    // a key has the number 1, and its resend is rejected.
     let padding_bytes = 0;
     fixture
         .outbox

@@ -5,6 +5,9 @@
 //! `Fixture::new` takes the source mode and DDL for the outbox, and `settings.program` selects the binary of later relays and
 //! commands. `start_and_deliver(n)` starts a relay that delivers events 1 to `n`. `assert_exit_and_output` takes the
 //! expected exit code, a `pgoutbox` command line, and a text that it must print.
+//!
+//! An empty text accepts any output. `resend` without flags waits for the current resend. `assert_key_ends_on(n)` checks that
+//! the key's last accepted event is `n`, and that no key is listed as incomplete. Commands print the key as `order/a`.
 
 use std::env;
 use std::path::PathBuf;
@@ -21,7 +24,8 @@ const OLD_RELEASE: &str = "c7366a4d";
 const OLD: usize = 0;
 const NEW: usize = 1;
 
-/// Returns the old release's binary and the current one, or `None` if `PGOUTBOX_RELEASE` selects another release.
+/// Returns the old release's binary and the current one. `PGOUTBOX_RELEASES` is the directory of the released binaries.
+/// `PGOUTBOX_RELEASE` can restrict a test run to one commit, and this returns `None` if that is not the old release.
 fn old_and_new_binaries(fixture: &Fixture) -> Option<[PathBuf; 2]> {
     let old = PathBuf::from(env::var("PGOUTBOX_RELEASES").unwrap()).join(OLD_RELEASE);
     let selected = env::var("PGOUTBOX_RELEASE").unwrap_or_default();
@@ -67,13 +71,16 @@ async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it(
     let mut relay = fixture.start_and_deliver(2).await;
     fixture.respond_by_event_number(|n| if n == 2 { 422 } else { 204 });
 
+    // The old binary asks the current relay for a resend. The newest event is rejected, which leaves the key incomplete.
     fixture.outbox.settings.program = old;
     fixture.assert_exit_and_output(1, "resend --all", "1 key");
     relay.terminate().await;
+    // Roll back. The old release's `init`, relay and `clean` must all leave the list of incomplete keys alone.
     fixture.init();
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.assert_exit_and_output(0, "clean --keep 1ms", "2 rows");
 
+    // The current binary still finds the incomplete key.
     fixture.outbox.settings.program = new;
     fixture.assert_exit_and_output(0, "resend --dismiss --reason test", "order/a");
 }

@@ -6,6 +6,10 @@
 //! `create_layout` creates the exchange `events`, with queues such as `order` that are bound by their own names. `event` takes
 //! an exchange, a routing key, an ID, an optional ordering key and a body. `small_unless_soak` returns its second argument
 //! in the longer soak runs, and otherwise its first.
+//!
+//! `driver.acked` has the numbers of the acknowledged events, and `driver.returned` every failed attempt. `bind` takes an
+//! exchange, a queue and a routing key. The JSON in `create_exchange` and `create_queue` is their AMQP arguments, and the
+//! exchange `""` is RabbitMQ's default exchange.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +47,7 @@ async fn every_event_arrives_once_and_in_the_order_of_its_key(version: RabbitVer
         let messages = reader.read_count(count).await;
         assert_eq!(messages.len(), count, "no copies");
         for (key, numbers) in numbers_by_key(messages, 50) {
+            // With 50 keys, a key has the events `key`, `key + 50`, `key + 100` and so on.
             let expected: Vec<u64> = (0..count as u64 / 50).map(|step| step * 50 + key).collect();
             assert_eq!(numbers, expected, "{kind:?}");
         }
@@ -119,12 +124,14 @@ async fn an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound(version:
         event(EXCHANGE, "order", "3", Some(3), b"3".to_vec()),
         event(EXCHANGE, "order", "4", Some(2), b"4".to_vec()),
     ]);
+    // Wait until the refund has been returned twice, and the events of the keys 1 and 3 are acknowledged.
     driver
         .run_until("it came back", |driver| {
             driver.returned_count("NO_ROUTE") >= 2 && driver.acked.len() == 2
         })
         .await;
     let failure = &driver.returned[0].failure;
+    // This `id` is the driver's number, which counts from 0, so 1 is the refund.
     assert_eq!(driver.returned[0].id, 1);
     let text = failure.to_string();
     assert!(text.contains("`refund`") && text.contains("`events`"), "{text}");
@@ -141,13 +148,14 @@ async fn an_unroutable_event_is_not_acknowledged_until_a_queue_is_bound(version:
     driver.stop().await;
 }
 
-/// lapin attaches a returned message to an arbitrary confirm, so the sink must find out which event it belongs to.
+/// The AMQP client library, lapin, attaches a returned message to an arbitrary confirm. The sink must therefore work out
+/// which event was returned.
 async fn returns_are_matched_to_their_events_among_many_in_flight(version: RabbitVersion) {
     for (run, one_in) in [3, 2, 20, 200].into_iter().enumerate() {
         let rabbit = Rabbit::create(version, "returns");
         rabbit.create_layout(QueueKind::Classic);
         let mut driver = setup::start(rabbit.relay_url()).await;
-        // The prime factor and `run` vary which events are unroutable.
+        // One in every `one_in` events is unroutable. The arbitrary prime 7919 and `run` only vary which events those are.
         let is_unroutable = |number: u64| (number * 7919 + run as u64).is_multiple_of(one_in);
         driver.retries_returned = false;
         let count = small_unless_soak(2000, 8000);
@@ -181,6 +189,7 @@ async fn a_nack_holds_back_only_its_own_key(version: RabbitVersion) {
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..4).map(|number| numbered_event("full", number, 1)));
     driver.push((4..8).map(|number| numbered_event("roomy", number, 2)));
+    // Five events are acknowledged: the four for `roomy`, and the one that fits into `full`. The next is nacked repeatedly.
     driver
         .run_until("a nack", |driver| driver.returned_count("nack") >= 3 && driver.acked.len() >= 5)
         .await;

@@ -51,6 +51,7 @@ async fn closed_connections_lose_nothing(version: RabbitVersion) {
             (pushed..pushed + 2000).map(|number| numbered_event("order", number, number % 100)),
         );
         pushed += 2000;
+        // Close the connection in the middle of the round, once more than 500 of its 2,000 events are settled.
         driver.run_until("some", |driver| driver.unsettled_count() < 1500).await;
         rabbit.close_connections();
         driver.run_until("a reset", |driver| driver.resets >= round).await;
@@ -59,6 +60,7 @@ async fn closed_connections_lose_nothing(version: RabbitVersion) {
 
     driver.run_until_settled().await;
     assert_eq!(driver.metrics.reconnects.get(), 3);
+    // The sink must not be reported as blocked.
     assert_eq!(driver.blocked_code(/* the whole sink */ None), None);
     assert_all_in_order(&rabbit, &["order"], pushed, 100).await;
     driver.stop().await;
@@ -68,6 +70,7 @@ async fn a_hanging_connection_is_replaced_after_missed_heartbeats(version: Rabbi
     let rabbit = Rabbit::create(version, "frozen");
     rabbit.create_layout(QueueKind::Quorum);
     let proxy = Proxy::start(rabbit.node().port).await;
+    // The sink first connects through the proxy. Once that hangs, it must switch to the second, direct URL.
     let mut config = config(&[rabbit.relay_url_through(proxy.port()), rabbit.relay_url()]);
     config.heartbeat = Duration::from_secs(2);
     let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
@@ -94,6 +97,7 @@ async fn a_login_to_a_hanging_broker_times_out(version: RabbitVersion) {
 async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "majority");
     rabbit.create_exchange(EXCHANGE, "direct", json!({}));
+    // The queue `stuck` will lose its majority, and `well` stays healthy.
     for queue in ["stuck", "well"] {
         rabbit.create_queue(queue, QueueKind::Quorum, json!({}));
         rabbit.bind(EXCHANGE, queue, /* routing key */ queue);
@@ -119,6 +123,7 @@ async fn a_queue_without_a_majority_holds_up_no_other(version: RabbitVersion) {
 
     let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
     driver.push(events(200..600));
+    // The new driver counts from zero, and half of its 400 events go to the healthy queue.
     driver.run_until("the other queue's events", |driver| driver.acked.len() == 200).await;
     rabbit.regain_majority("stuck");
     driver.run_until_settled().await;

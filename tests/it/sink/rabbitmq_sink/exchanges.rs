@@ -1,11 +1,18 @@
 //! Tests that a missing (404) or forbidden (403) exchange holds back only its own events.
 //!
 //! A `SinkDriver` takes the relay's place, and retries the events that the sink returns. A publish to such an exchange
-//! closes the sink's channel, which the driver counts in `resets`. Later attempts, which some assertions call trials,
-//! must not close that channel again.
+//! closes the sink's channel, which the driver counts in `resets`. The sink's later attempts to use the exchange
+//! must not close that channel again, which is what the assertion message "trials harm nobody" means.
 //!
 //! A `Rabbit` is a new virtual host. `create_layout` gives it the healthy exchange [`EXCHANGE`], and queues such as `order`
 //! and `payment`. `bind` takes an exchange, a queue and a binding key.
+//!
+//! The `setup::start_…` functions take the exchanges to check at startup, where `""` is the default exchange. A *probe*
+//! starts the sink as `pgoutbox check` does. `driver.returned` lists every failed attempt, with the event's number as its
+//! `id`. A failure of the class `Fixable` needs an operator. `EXCHANGE` is named `events`.
+//!
+//! Two tests spread 2,000 events with `exchange_for`. The 200 whose number ends in 3 go to the faulty exchange `invoices`,
+//! and the other 1,800 must be acknowledged regardless.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -56,6 +63,7 @@ async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersio
     assert_eq!(driver.returned[0].failure.class(), FailureClass::Fixable);
 
     driver.push((2000..4000).map(|number| event_to(EXCHANGE, number)));
+    // All 2,000 new events are acknowledged, in addition to the earlier 1,800.
     driver.run_until("later ones flow", |driver| driver.acked.len() >= 3800).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));
@@ -122,6 +130,7 @@ async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
         let quoted_exchange = format!("`missing{number}`");
         driver
             .run_until("one is returned and one acknowledged", |driver| {
+                // Each round adds one acknowledged event, so this round's has arrived once there are `number + 1`.
                 let is_acked = driver.acked.len() as u64 > number;
                 let mut failures =
                     driver.returned.iter().map(|returned| returned.failure.to_string());
@@ -153,12 +162,14 @@ async fn the_fix_for_a_forbidden_exchange_matches_the_cause(version: RabbitVersi
     }
 }
 
-/// After an operator has created the exchange, the sink must not repeat its cached failure until the backoff ends.
+/// During its backoff, the sink fails the events of a missing exchange without asking the broker. When an operator requests a
+/// retry, which `end_backoffs` imitates, the sink must ask the broker at once.
 async fn a_missing_exchange_is_retried_immediately_on_request(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "mended");
     rabbit.create_layout(QueueKind::Classic);
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push([event_to("invoices", 0)]);
+    // The driver retries every 100 ms, so 30 failures give the sink's backoff for this exchange about 3 s to grow.
     driver.run_until("pauses have grown", |driver| driver.returned_count("404") >= 30).await;
 
     rabbit.create_exchange("invoices", "fanout", json!({}));
@@ -166,6 +177,7 @@ async fn a_missing_exchange_is_retried_immediately_on_request(version: RabbitVer
     driver.end_backoffs();
     driver.push([event_to("invoices", 1)]);
     driver.run_until_settled().await;
+    // Event 1 must have succeeded at its first attempt.
     assert!(driver.returned.iter().all(|returned| returned.id == 0), "{:?}", driver.returned);
     driver.stop().await;
 }

@@ -6,6 +6,9 @@
 //! `event` takes an exchange, a routing key, a message ID, an optional ordering key and a body. `numbered_event` takes a
 //! routing key, a number that is both the ID and the body, and an ordering key. `create_layout` declares `EXCHANGE` and its
 //! queues.
+//!
+//! The driver numbers events from 0. `acked` has the numbers of the delivered events, and `poison` the number and failure of
+//! each rejected one. The exchange `""` is RabbitMQ's default exchange.
 
 use std::sync::Arc;
 
@@ -90,10 +93,12 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
 
     // The framing takes 8 bytes, and the content header 14.
     let frame_overhead = 8 + 14;
-    // The properties are the message ID, the content type, the app ID, and the delivery mode with the timestamp.
-    let property_bytes = 2 + 11 + 9 + 9;
+    // The message ID, the content type and the app ID each have a length byte.
+    let string_property_bytes = (1 + "1".len()) + (1 + "text/plain".len()) + (1 + "pgoutbox".len());
+    // The delivery mode takes 1 byte, and the timestamp 8.
+    let property_bytes = string_property_bytes + 1 + 8;
     // The header table has its length, the name with a length byte, the value's type and the value's length.
-    let table_overhead = 4 + 256 + 1 + 4;
+    let table_overhead = 4 + (1 + MAX_SHORT_STRING_BYTES) + 1 + 4;
     let max_value_bytes = MAX_FRAME_BYTES - frame_overhead - property_bytes - table_overhead;
 
     driver.push([largest_event, event_with_header(1, &longest, vec![b'x'; max_value_bytes])]);
@@ -106,8 +111,9 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     driver.stop().await;
 }
 
-/// The broker's limit is below its version's default, and the sink does not know that. The sink retries each suspected
-/// message on a channel of its own, which must work although the connection has fewer channels than suspects.
+/// The broker has a lower size limit than the sink assumes. It closes the channel with 406 (`PRECONDITION_FAILED`), without
+/// saying which message was too large. The sink finds out by retrying each unconfirmed message on a channel of its own. That
+/// must work even if there are more such messages than the 30 channels that the connection allows.
 async fn a_message_that_the_broker_rejects_is_identified_among_those_in_flight(
     version: RabbitVersion,
 ) {

@@ -3,6 +3,10 @@
 //! A `Rabbit` is a virtual host and a user of the same name, and its *layout* is the tests' standard exchange and queues.
 //! `setup::start_with_config(config, exchanges)` starts a sink, and returns a *driver* that takes the relay's place.
 //! `numbered_event` takes a routing key, the event's number and its ordering key.
+//!
+//! A `Fixable` failure needs an operator, whereas a `Transient` one may pass by itself. The AMQP code 403 is
+//! `ACCESS_REFUSED`, and 530 is `NOT_ALLOWED`. A proxy's `cut` closes all its connections, including new ones, until
+//! `resume`.
 
 use std::fs;
 
@@ -93,7 +97,8 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
     rotate("second");
     driver.push((0..10).map(|number| numbered_event("order", number, number)));
     driver.run_until_settled().await;
-    // A lost connection would have made the sink report a reset.
+    // The password change must not close the existing connection. `resets` counts how often the sink has given up its events
+    // in flight, as it does when it loses a connection.
     assert_eq!(driver.resets, 0, "the connection stays");
 
     rabbit.close_connections();
@@ -103,10 +108,13 @@ async fn a_new_password_in_its_file_is_used_by_the_next_connection(version: Rabb
 }
 
 async fn amqps_works_with_a_private_ca_and_a_client_certificate(version: RabbitVersion) {
-    let certificates = Certificates::new("pgoutbox tests", "localhost");
-    let node = PrivateRabbit::start_with_tls(version, &certificates, &[]).await;
+    let certificates =
+        Certificates::new(/* CA name */ "pgoutbox tests", /* host */ "localhost");
+    let node =
+        PrivateRabbit::start_with_tls(version, &certificates, /* broker settings */ &[]).await;
     let rabbit = Rabbit::create_on(node.node(), "tls");
     rabbit.create_layout(QueueKind::Classic);
+    // With SASL EXTERNAL, the broker takes the certificate's common name as the user name.
     let (certificate, key) = certificates.issue_client_certificate(rabbit.name());
     let url = format!("amqps://localhost:{}/{}", node.node().tls_port, rabbit.name());
     let mut config = config(&[url]);
