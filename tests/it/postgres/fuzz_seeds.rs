@@ -22,7 +22,8 @@ use tokio::task::spawn_blocking;
 use crate::support::{Database, Server};
 
 /// Statements that produce each kind of pgoutput message, with values of many types. One value is long enough to be
-/// TOASTed, and another exceeds a small limit on the event size. A logical message with the prefix `end` comes last.
+/// TOASTed, and another is four times as long, to exercise the handling of oversized rows.
+/// A logical message with the prefix `end` comes last, and tells the recording to stop.
 const WORKLOAD_SQL: &str = r#"
     CREATE TYPE mood AS ENUM ('sad', 'glad');
     CREATE DOMAIN cents AS int8;
@@ -110,6 +111,7 @@ fn stream_to_end(url: &str, start_command: &str) {
                 _ => {}
             }
         }
+        // No complete frame is buffered, so read more bytes from the socket.
         stream.fill().unwrap();
     }
 }
@@ -143,7 +145,8 @@ fn start_recording_proxy(server_port: u16) -> (u16, JoinHandle<Vec<u8>>) {
 /// Splits a recording into a login seed and a stream seed, and writes each to a file called `name`.
 fn write_seeds(server_bytes: &[u8], name: &str) {
     let mut server_bytes = server_bytes.to_vec();
-    // The server echoes the client's random SCRAM nonce after `r=`. Replace it with the fuzzer's fixed nonce.
+    // The server echoes the client's random SCRAM nonce after `r=`. The nonce differs on each login, so replace it with
+    // a placeholder of the same length that the fuzzer recognizes.
     if let Some(attribute_start) = server_bytes.windows(2).position(|part| part == b"r=") {
         let nonce_start = attribute_start + 2;
         server_bytes

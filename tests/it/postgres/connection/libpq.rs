@@ -16,6 +16,10 @@
 //!
 //! The first argument of `expect_psql_and_relay` has environment variables. Unexpected verdicts are collected, and fail the
 //! test in `assert_no_mismatches`. A `Leaf` describes a server certificate, which by default is issued by `$/ca.pem`.
+//!
+//! That directory has the CRLs `empty.crl`, `expired.crl` and `revoked.crl`, of which the last revokes every certificate. Each
+//! CRL is also in a folder of the same name, for `sslcrldir`. `client.pem` is the certificate of the role `certified`, and its
+//! key is in `client.key`, `client.der` and `encrypted.key`. By default, clients connect to `localhost` with the right password.
 
 mod files;
 mod fixture;
@@ -70,6 +74,7 @@ async fn server_certificates_are_verified_as_in_psql() {
     fixture.expect_verdict("sslmode=verify-full&sslrootcert=$/server.pem", Encrypted).await;
     fixture.expect_verdict(VERIFY_CA, Refused).await;
     fixture.expect_verdict("sslmode=require&sslrootcert=$/ca.pem", Refused).await;
+    // If verification fails under `prefer`, psql continues without TLS, whereas the relay warns and keeps TLS.
     fixture
         .expect_psql_and_relay(&[], "sslmode=prefer&sslrootcert=$/ca.pem", Plain, Encrypted)
         .await;
@@ -107,6 +112,7 @@ async fn revocation_lists_and_default_files_are_used_as_in_psql() {
         ("sslcrl=$/expired.crl", Refused),
         ("sslcrldir=$/empty", Encrypted),
         ("sslcrldir=$/revoked", Refused),
+        // This folder contains no CRL, so revocation cannot be checked.
         ("sslcrldir=$/.postgresql", Refused),
     ] {
         fixture.expect_verdict(&format!("{VERIFY_FULL}&{parameters}"), verdict).await;
@@ -138,6 +144,7 @@ async fn revocation_lists_and_default_files_are_used_as_in_psql() {
 #[tokio::test(flavor = "multi_thread")]
 async fn encryption_is_negotiated_as_in_psql() {
     let mut fixture = Fixture::start().await;
+    // The three verdicts are for the roles `anyhow`, `plain` and `encrypted`.
     for (mode, verdicts) in [
         ("disable", [Plain, Plain, Refused]),
         ("allow", [Plain, Plain, Encrypted]),
@@ -164,6 +171,7 @@ async fn encryption_is_negotiated_as_in_psql() {
         fixture.expect_verdict(parameters, verdict).await;
     }
     fixture.expect_verdict_with_env(&[("PGREQUIRESSL", "1")], "user=plain", Refused).await;
+    // The relay does not support GSSAPI encryption, and ignores this variable.
     fixture.expect_psql_and_relay(&[("PGGSSENCMODE", "require")], "", Refused, Encrypted).await;
     fixture.expect_verdict_with_env(&[("PGHOSTADDR", "127.0.0.1")], "", Encrypted).await;
     fixture
@@ -174,6 +182,7 @@ async fn encryption_is_negotiated_as_in_psql() {
     fixture.set_server_parameter("ssl_min_protocol_version", "TLSv1.3").await;
     let max_tls_1_2 = [("PGSSLMAXPROTOCOLVERSION", "TLSv1.2")];
     fixture.expect_verdict_with_env(&max_tls_1_2, "sslmode=require", Refused).await;
+    // Under `prefer`, the relay ignores this variable, because it could silently disable TLS.
     fixture.expect_psql_and_relay(&max_tls_1_2, "sslmode=prefer", Plain, Encrypted).await;
     fixture.expect_verdict("sslmode=prefer&ssl_max_protocol_version=TLSv1.2", Plain).await;
     fixture.set_server_parameter("ssl_min_protocol_version", "TLSv1.2").await;
@@ -204,6 +213,7 @@ async fn authentication_options_work_as_in_psql() {
         }
     }
 
+    // This ends in the home directory. Each case below appends the name of a key file.
     let certified = "user=certified&sslcert=$/client.pem&sslkey=$";
     for (parameters, verdict) in [
         ("require_auth=none,!md5", Refused),

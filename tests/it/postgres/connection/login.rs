@@ -2,6 +2,9 @@
 //!
 //! A test's role is named after its database, and has the password `relay`. SQLSTATE 28P01 is `invalid_password`.
 //! `connect_both` and `connection_failures` each try an SQL session and a replication connection, in that order.
+//!
+//! Both use the default application name `pgoutbox tests`. The first argument of a query only describes it in errors.
+//! `Relay::start_with` takes extra arguments and then environment variables.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -87,6 +90,7 @@ async fn a_wrong_password_fails_the_start_and_is_never_shown(server: Server) {
     let (code, text) =
         exit_code_and_output(&settings_for_url(&database, &url.replace("hush", "hu/sh")), "run");
     assert_eq!(code, Some(2), "{text}");
+    // The password is now `hu/sh-hu/sh`. Not even the part between its slashes may be shown.
     assert_no_secrets(&text, &["hu/sh", "sh-hu"]);
 }
 
@@ -132,8 +136,8 @@ async fn omitted_parameters_come_from_the_same_sources_as_in_libpq(server: Serve
     assert_no_secrets(&log, &["hush-hush"]);
 }
 
-/// There are two exceptions. The replication connection keeps its own application name, which identifies the relay, and
-/// both connections override `datestyle`.
+/// Both connections apply these parameters, with two exceptions. The replication connection keeps its own application name,
+/// which identifies the relay, and both connections override `datestyle`.
 async fn application_name_and_options_of_the_connection_string_apply(server: Server) {
     let database = Database::create(server, "options").await;
     let url = format!(

@@ -3,6 +3,9 @@
 //! `connect_both` opens one connection of each kind, and `connection_failures` returns the failure of each.
 //! `tls_use_per_connection` says whether each of a streaming relay's three connections is encrypted: the WAL guard's, the slot
 //! monitor's and the replication connection. `Certificates::new` takes the name of a new CA, and the server's host name.
+//!
+//! The failure class `Fixable` means that an operator must act, so a relay that is starting exits instead of retrying. The string
+//! that is passed to `Database::create_on` is only a label within the database's name.
 
 use std::fs;
 use std::path::Path;
@@ -49,6 +52,7 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
     let certificates = Certificates::new("ours", HOST);
     let postgres = start_postgres_with_tls(server, &certificates).await;
     let database = Database::create_on(&postgres.cluster(), "verify").await;
+    // `relay_url` has the host `127.0.0.1`, which the certificate does not name.
 
     let url = format!(
         "{}?{}",
@@ -181,6 +185,7 @@ async fn a_client_certificate_authenticates_without_a_password(server: Server) {
         for failure in connection_failures(&url).await {
             assert!(failure.to_string().contains("`sslkey`"), "{failure}");
             assert!(failure.known_fix().unwrap().contains("sslpassword"), "{failure:?}");
+            // The failure must not reveal the password.
             assert!(!format!("{failure:?}").contains("hush"), "{failure:?}");
         }
     }

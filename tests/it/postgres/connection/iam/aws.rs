@@ -25,7 +25,7 @@ pub(super) fn respond(request: &str) -> (u16, String) {
         "/pod" if has("authorization: hush-token") => json_credentials("POD", FAR_FUTURE),
         "/expired" => json_credentials("OLD", "2001-01-01T00:00:00Z"),
         "/busy" => (429, String::new()),
-        // These paths belong to the instance metadata service.
+        // These paths belong to the instance metadata service. They return a session token, the role's name and its credentials.
         "/latest/api/token" => (200, "hush-token".to_owned()),
         "/latest/meta-data/iam/security-credentials/" => (200, "relay".to_owned()),
         "/latest/meta-data/iam/security-credentials/relay" => {

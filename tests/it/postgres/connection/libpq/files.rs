@@ -21,7 +21,8 @@ use tempfile::TempDir;
 /// The serial number of every issued certificate, so that one CRL entry revokes them all.
 const SERIAL: u32 = 7;
 
-/// Describes a certificate to issue. OpenSSL builds it, because rcgen supports neither X.509 version 1 nor the curve P-521.
+/// Describes a leaf certificate, which is that of a server or a client. OpenSSL builds it, because rcgen supports neither
+/// X.509 version 1 (`is_version_1`) nor a key on the curve P-521 (`is_p521`).
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
     pub(super) common_name: &'static str,
@@ -62,7 +63,7 @@ impl TlsFiles {
         let encrypted = key.private_key_to_pem_pkcs8_passphrase(Cipher::aes_256_cbc(), b"hush");
         this.write("encrypted.key", &encrypted.unwrap());
         this.write("client.der", &key.private_key_to_der().unwrap());
-        // Its extension makes this copy of the key world-readable.
+        // `write` makes every `.pem` file world-readable, so this copy tests a key whose permissions libpq rejects.
         this.copy("client.key", "readable.pem");
 
         // The last argument is the year in which the CRL expires.

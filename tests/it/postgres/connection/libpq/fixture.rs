@@ -14,6 +14,8 @@ use tokio::task::block_in_place;
 use super::files::{Leaf, TlsFiles};
 use crate::support::{PrivatePostgres, Server, Sql, wait_until};
 
+/// The server's access rules. Each role is named after how it logs in: `anyhow` with or without TLS, `twofold` by a method that
+/// depends on TLS, and `exposed` with a cleartext password on an unencrypted connection. The last rule applies to `scram`.
 const PG_HBA_CONF: &str = "\
 host      all anyhow    all trust
 hostnossl all plain     all trust
@@ -84,6 +86,7 @@ impl Fixture {
         self.write_server_file("server.crt", &self.files.read("server.pem"));
         self.write_server_file("server.key", &self.files.read("server.key"));
         self.certificate_description = format!("{leaf:?}");
+        // Even if `ssl` is already on, the reload makes the server read the new files.
         self.set_server_parameter("ssl", "on").await;
     }
 
@@ -196,13 +199,15 @@ async fn query_with_psql(url: &str, variables: &[(&str, String)]) -> Result<Stri
 
 async fn query_with_sql_session(settings: &Settings) -> Result<String, Failure> {
     let session = postgres::connect(settings, "pgoutbox tests").await?;
-    Ok(session.query_one("asking", IS_ENCRYPTED_QUERY, &[]).await.unwrap().get(0))
+    let step_description = "asking";
+    Ok(session.query_one(step_description, IS_ENCRYPTED_QUERY, &[]).await.unwrap().get(0))
 }
 
 fn query_with_replication_connection(settings: &Settings) -> Result<String, Failure> {
     let wal_sender_timeout = None;
     let mut connection = Connection::connect(settings, "pgoutbox tests", wal_sender_timeout)?;
-    let rows = connection.query("ask", IS_ENCRYPTED_QUERY).unwrap();
+    let step_description = "ask";
+    let rows = connection.query(step_description, IS_ENCRYPTED_QUERY).unwrap();
     // The result has only one value.
     Ok(rows.concat().into_iter().flatten().collect())
 }
