@@ -203,7 +203,7 @@ pub(crate) fn children_of(pid: u32) -> Vec<u32> {
 
 /// Creates a temporary directory that the server account owns. Its path is short, because it holds Unix sockets.
 ///
-/// A killed test cannot delete the directory. The script `dev/with-services`, which runs the tests, deletes their whole `TMPDIR` afterwards.
+/// A killed test cannot delete the directory. The script `dev/with-services`, which runs the tests, then deletes their whole `TMPDIR`.
 pub(crate) fn server_directory() -> TempDir {
     let dir = tempfile::Builder::new().prefix("pgoutbox.").tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
