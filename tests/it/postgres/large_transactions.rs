@@ -3,6 +3,9 @@
 //! By default, the relay uses pgoutput protocol 1, and the server spills such a transaction to disk. With
 //! `large_transactions: stream`, it uses protocol 2 and discards the streamed changes. If they may include an event, it
 //! *falls back* to protocol 1 and reads the transaction again.
+//!
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. It uses the connection
+//! of `database.sql()`, so it joins a transaction that is open there. `with_short_waits` shortens the relay's backoff.
 
 mod busy_walsender;
 mod differential;
@@ -59,7 +62,8 @@ async fn wait_for_output(settings: &Settings, command: &str, words: &str) {
 
 async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again(server: Server) {
     let (_postgres, database, settings) = start_server(server).await;
-    // With the server's timeout of 8 s, a stall of 4 s would make the relay reconnect.
+    // The relay reconnects if it stalls for half of `wal_sender_timeout`, which is 8 s on this server. This test expects no
+    // reconnect, so use a timeout that also suits a busy machine.
     let settings = settings.with("source.postgres.wal_sender_timeout", "60s");
     let mut relay =
         start_relay_and_deliver_one_event(&database, &with_streamed_transactions(&settings)).await;
@@ -107,6 +111,7 @@ async fn status_reports_spill_files_and_suggests_streaming(server: Server) {
     let mut relay = start_relay_and_deliver_one_event(&database, &settings).await;
     let job = database.connect().await;
     job.run(&format!("BEGIN; {BULK_INSERT}")).await;
+    // This commit flushes the WAL, so the walsender decodes the open transaction, whose 3,000 rows spill more than 200 kB.
     database.insert("order", "a", 1).await;
     relay
         .wait_status("the files", |status| {

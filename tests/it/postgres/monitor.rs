@@ -25,6 +25,7 @@ async fn wait_report(
 ) -> Value {
     wait_until(description, async || {
         let report = relay.status().await?["monitor"].take();
+        // `looked_at` is the time of the latest successful sample, and is null before the first.
         let has_sample = report["looked_at"].is_string();
         (has_sample && condition(&report)).then_some(report)
     })
@@ -45,6 +46,7 @@ struct StalledSlot {
 }
 
 impl StalledSlot {
+    /// Starts the server and the relay. Also creates the table `other`, in which tests can write without producing an event.
     async fn start(
         server: Server,
         server_settings: &[(&str, &str)],

@@ -3,6 +3,9 @@
 //! A *queue* is the parked events of one ordering key. The *holder* is the relay that last raised the fencing
 //! epoch, and only it may write. The column `fate` has an event's state: parked, dead, skipped or halted. A *halted* row is
 //! only a copy of an event at which the relay has halted, and which the slot will deliver again.
+//!
+//! The *epoch* is a counter in `pgoutbox.relay` that each takeover raises, and that each write checks. A place is displayed as
+//! `<commit LSN>:<index>`, such as `0/7:3`. The error codes of the rejections are arbitrary.
 
 mod operator;
 mod rerouting;
@@ -24,6 +27,9 @@ use pgoutbox::lsn::Lsn;
 use crate::support::{Database, Relay, Server, Settings, Sql, Topics, kafka_brokers};
 
 const SLOT: &str = "parked";
+
+/// A page size that exceeds the length of every queue in this file's tests.
+const AMPLE_PAGE_ROWS: usize = 9;
 
 on_postgres!(
     only_the_latest_holder_can_write,
@@ -188,7 +194,7 @@ async fn only_the_latest_holder_can_write(server: Server) {
     let copies = "SELECT count(*) FROM pgoutbox.parked WHERE fate = 'halted'";
     assert_eq!(fixture.sql().value(copies).await.unwrap(), "0");
 
-    // The former holder can neither park nor remove events.
+    // The former holder can neither park nor remove events. The class `Definite` means that a retry cannot help.
     let late = [fixture.event(place_at(9, 2), Some("1"))];
     let failure = parked::park(&fixture.session, &fixture.holder, &late).await.unwrap_err();
     assert_eq!((failure.error_code(), failure.class()), (Some(EPOCH_LOST), FailureClass::Definite));
@@ -209,6 +215,7 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
         .map(|(commit, ordinal)| fixture.event(place_at(commit, ordinal), Some("1")))
         .into();
     events.push(fixture.event(place_at(8, 2), Some("2")));
+    // This event has the lowest place, so it heads the queue of key 1, and the queue reports its rejection.
     events[2].refusal = Some(rejection_with_code("29"));
     fixture.park(&events).await;
 
@@ -225,7 +232,8 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
 
     let first = queues[0].first;
     let other = queues[1].first;
-    let pages = fixture.load_pages(&[other, first], 3, usize::MAX).await;
+    let max_rows = 3;
+    let pages = fixture.load_pages(&[other, first], max_rows, usize::MAX).await;
     let read: Vec<_> = pages.iter().map(|(events, next)| (places(events), *next)).collect();
     assert_eq!(
         read,
@@ -236,11 +244,13 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
     );
 
     // A page can start in the middle of a queue, and has at least one event even with a limit of one byte.
-    let (events, next) = fixture.load_pages(&[place_at(8, 0), other], 9, 1).await.remove(0);
+    let max_bytes = 1;
+    let (events, next) =
+        fixture.load_pages(&[place_at(8, 0), other], AMPLE_PAGE_ROWS, max_bytes).await.remove(0);
     assert_eq!((places(&events), next), (vec![place_at(8, 0)], Some(place_at(8, 1))));
 
     // A place without an event gives an empty page.
-    let pages = fixture.load_pages(&[place_at(1, 1), other], 9, 1).await;
+    let pages = fixture.load_pages(&[place_at(1, 1), other], AMPLE_PAGE_ROWS, max_bytes).await;
     let mut found: Vec<_> = pages.iter().map(|(events, _)| events.len()).collect();
     found.sort_unstable();
     assert_eq!(found, [0, 1]);
@@ -252,7 +262,8 @@ async fn each_event_without_a_key_has_its_own_queue(server: Server) {
     fixture.park(&events).await;
     let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
     assert_eq!(queues.iter().map(|queue| queue.events).collect::<Vec<_>>(), [1, 1]);
-    let (page, next) = fixture.load_pages(&[place_at(7, 0)], 9, usize::MAX).await.remove(0);
+    let (page, next) =
+        fixture.load_pages(&[place_at(7, 0)], AMPLE_PAGE_ROWS, usize::MAX).await.remove(0);
     assert_eq!((places(&page), next), (vec![place_at(7, 0)], None));
 }
 
@@ -276,14 +287,15 @@ async fn an_event_that_is_parked_twice_is_stored_once(server: Server) {
     .unwrap();
     assert_eq!(fixture.sql().value(code).await.unwrap(), "9");
 
-    // Another event can take the place only once the first is a dead letter. Parking does not revive that one.
+    // Another event can take the place only once the first is a dead letter. The dead letter stays dead if it is parked again.
     let other_event = ParkedEvent { id: "other".to_owned(), ..event.clone() };
     assert_eq!(fixture.park(std::slice::from_ref(&other_event)).await, [place_at(7, 0)]);
     let dead = ParkedEvent { state: ParkedState::Dead, ..event.clone() };
     assert_eq!(fixture.park(&[dead]).await, []);
     assert_eq!(fixture.park(&[other_event, event]).await, []);
 
-    // Both count as stored from LSN 7 on. Removing the place keeps the dead letter.
+    // `settled_since` lists the stored events that commit at or after an LSN, so it returns both for LSN 7, and none for LSN 8.
+    // Removing their place then deletes only the parked event, and keeps the dead letter.
     let fates = "SELECT string_agg(id || ' ' || fate, ', ' ORDER BY id) FROM pgoutbox.parked";
     assert_eq!(fixture.sql().value(fates).await.unwrap(), "e-0/7:0 dead, other parked");
     let kept = parked::settled_since(&fixture.session, SLOT, Lsn::new(7)).await.unwrap();

@@ -1,5 +1,8 @@
 //! Tests that the relay keeps its connection to a walsender that is too busy to reply, as when it processes spill files.
 //! To cause the same silence without CPU load, the test locks a catalog that decoding needs.
+//!
+//! `start_server` starts a server with a `wal_sender_timeout` of 8 s. `wait_for_output` repeats a `pgoutbox` command until it
+//! prints the given text.
 
 use super::{start_relay_and_deliver_one_event, start_server, wait_for_output};
 use crate::support::{Server, wait_while_progressing};
@@ -16,6 +19,7 @@ async fn a_busy_walsender_keeps_its_connection(server: Server) {
     // To print a `regconfig` value, the walsender must read `pg_ts_config`.
     sql.run("ALTER TABLE outbox ADD language regconfig").await;
     sql.run("BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, type, language) VALUES ('order', 'a', 'happened', 'english')").await;
+    // The insert needed the catalog too, so the lock comes after it. Decoding starts at the commit, and then blocks.
     locker.run("BEGIN; LOCK pg_ts_config").await;
     sql.run("COMMIT").await;
     wait_for_output(&settings, "status", "the walsender has been busy").await;
@@ -31,6 +35,7 @@ async fn a_busy_walsender_keeps_its_connection(server: Server) {
     .await;
 
     locker.run("COMMIT").await;
+    // These are the initial event, and the one whose decoding was blocked.
     relay.wait_printed(2).await;
     assert_eq!(database.walsender().await.unwrap().pid, pid);
 }

@@ -102,6 +102,7 @@ impl ComparedRelay {
 async fn both_protocols_give_the_same_records(server: Server) {
     let (_postgres, database, settings) = start_server(server).await;
     database.sql().run(SCHEMA).await;
+    // From PostgreSQL 16 on, `origin: none` makes the server omit the changes that have a replication origin.
     let has_origins = server.major() >= 16;
     let settings = settings
         .with("source.postgres.url", database.admin_url())
@@ -121,6 +122,7 @@ async fn both_protocols_give_the_same_records(server: Server) {
         ComparedRelay { relay: Relay::start(&settings), settings, sent: Vec::new(), fallbacks: 0 }
     });
 
+    // The fixed sequences are followed by 4 random ones, or by 100 in the longer soak runs.
     let seeded = (0..small_unless_soak(4, 100)).map(random_sequence);
     for (round, sequence) in SEQUENCES.map(str::to_owned).into_iter().chain(seeded).enumerate() {
         run_round(&database, &mut relays, round, &sequence).await;
@@ -145,7 +147,8 @@ async fn run_round(
     .await;
     assert_same_records(sql, relays, "a restart").await;
 
-    // Freeze the walsender of `behind`, because the server decodes a change differently once it has been rolled back.
+    // Freeze the walsender of `behind`, so that it decodes the sequence only after all of its rollbacks. The server treats a
+    // change that is already rolled back differently from one in a running transaction, and the test must cover both.
     let walsender = sql
         .value("SELECT active_pid FROM pg_replication_slots WHERE slot_name = 'behind'")
         .await
@@ -161,6 +164,7 @@ async fn run_round(
         let abbreviation = ABBREVIATIONS.iter().find(|(name, _)| *name == word);
         let text = abbreviation.map_or(word, |(_, expansion)| *expansion);
         connection.run(&text.replace('#', &round.to_string())).await;
+        // Kill the relay `killed` once per sequence, after a statement that varies from round to round.
         if index == round % statements.len() {
             let [.., killed] = &mut *relays;
             killed.kill_and_restart();
@@ -184,7 +188,7 @@ async fn run_round(
     }
 }
 
-/// Inserts an end marker, and asserts that up to it every relay has the records of the first, which is the reference.
+/// Inserts an event as an end marker. Asserts that up to that event, every relay has the same records as the relay `spill`.
 /// `after` describes the preceding step, for the failure message.
 async fn assert_same_records(sql: &Sql, relays: &[ComparedRelay], after: &str) {
     let last_id = sql.value("INSERT INTO outbox (part) VALUES (-1) RETURNING id").await.unwrap();

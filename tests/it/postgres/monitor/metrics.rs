@@ -5,6 +5,10 @@
 //!
 //! A `StalledSlot` is a private server with a relay whose broker is unreachable, so that its slot never advances. It is
 //! started with the server's extra settings and the monitor's interval. The relay's role and slot are named after the database.
+//!
+//! `wait_report` and `wait_for_report` take a description of the wait, in which a *look* is a sample, and a condition on the
+//! report. `has_entry_containing` checks whether one entry of a list in the report has all of the given words.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -135,6 +139,7 @@ async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
     let fixture =
         StalledSlot::start(server, &[("max_prepared_transactions", "2")], SAMPLE_INTERVAL).await;
     let database = &fixture.database;
+    // The fixture has created the table `other`, which is not an outbox.
     let insert = "INSERT INTO other VALUES ('x')";
     database.sql().run(&format!("BEGIN; {insert}; PREPARE TRANSACTION 'forgotten'")).await;
     let open = database.connect().await;
@@ -147,6 +152,7 @@ async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
             report["holding"].as_array().unwrap().len() == 2
         })
         .await;
+    // The oldest transaction is listed first.
     let prepared = &found["holding"][0];
     let open_one = &found["holding"][1];
     assert_eq!(prepared["gid"], "forgotten");
@@ -154,6 +160,7 @@ async fn transactions_that_hold_the_slot_back_are_named(server: Server) {
     assert_eq!(open_one["application_name"], "billing");
     for held in [prepared, open_one] {
         assert_eq!(held["database"], database.name());
+        // The monitor lists only transactions that are at least one second old.
         assert!(held["age_seconds"].as_f64().unwrap() >= 1.0, "{held}");
     }
     let oldest = fixture.relay.metric("pgoutbox_holding_transaction_seconds", &[]).await;
@@ -170,7 +177,7 @@ async fn the_lag_includes_unread_wal(server: Server) {
     let fixture = StalledSlot::start(server, &[], SAMPLE_INTERVAL).await;
     fixture.wait_for_report("a look before it", |_| true).await;
     fixture.write_wal(MIB).await;
-    // After a slow start, even a report from before the write has a lag of two seconds.
+    // Wait for the write to show in bytes first. Waiting only for two seconds of lag could return a report from before the write.
     let has_write = |report: &Value| {
         report["slot"]["confirmed_lag_bytes"].as_u64().is_some_and(|lag| lag >= MIB as u64)
     };

@@ -2,6 +2,9 @@
 //!
 //! In the monitor's report, `looked_at` is the time of the last successful sample, and `failure` is the latest error.
 //! The fixture `StalledSlot` is a private server with a relay whose broker is unreachable, so its slot never advances.
+//!
+//! `wait_report` and `wait_for_report` return the first report with a sample that meets a condition. Their text only describes
+//! the wait, and calls a sample a *look*. The relay's role, slot and publication are all named after the test's database.
 
 use serde_json::json;
 
@@ -50,7 +53,7 @@ async fn an_outage_is_reported_once_and_sampling_resumes(server: Server) {
 async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     let database = Database::create(server, "refused").await;
     database.create_outbox().await;
-    // Connections are renewed after `wal_sender_timeout`.
+    // The monitor replaces its connection every 60 s, or every `wal_sender_timeout` if that is shorter.
     let settings = Settings::stdout(&database)
         .with("monitor.interval", SAMPLE_INTERVAL)
         .with("source.postgres.wal_sender_timeout", "3s");
@@ -73,7 +76,8 @@ async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     .await;
 
     let before = wait_report(&relay, "a sample", |_| true).await;
-    database.insert("order", "1", 1).await;
+    let event_number = 1;
+    database.insert("order", "1", event_number).await;
     wait_report(&relay, "a new WAL position", |report| {
         report["wal_position"] != before["wal_position"]
     })

@@ -3,6 +3,10 @@
 //!
 //! `StalledSlot` is a private server and a relay whose broker is unreachable, so that its slot never advances. A *report* is
 //! the monitor's JSON. The first text that a waiting function takes only describes the wait.
+//!
+//! `has_entry_containing` checks whether one entry of a list in the report has all of the given words. The report's
+//! `seconds_to_exhaustion` predicts when the slot will exceed `max_slot_wal_keep_size`. The relay's role, slot and publication
+//! are all named after the test's database.
 
 use super::{MIB, SAMPLE_INTERVAL, StalledSlot, has_entry_containing, wait_report};
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings};
@@ -71,6 +75,7 @@ async fn a_synchronous_walsender_is_an_error(server: Server) {
     assert_eq!(relay.metric(metric, &[]).await, Some(1.0));
     relay.wait_state("halted").await;
     assert!(database.walsender().await.is_none());
+    // The metric must keep showing the cause of the halt, although the walsender is gone.
     assert_eq!(relay.metric(metric, &[]).await, Some(1.0));
 
     set_synchronous_standbys("").await;

@@ -3,6 +3,10 @@
 //! A place consists of a commit LSN and an ordinal. The fixture's events have the ID `e-<place>`, the ordering key
 //! `order/<key>`, the sink `events` and the destination `refund`. A *queue* is the parked events of one key.
 //! `fixture.event` takes a place and a key, and `fixture.holder` is the claim to own the relay that every write needs.
+//!
+//! The events have the columns `id`, `aggregate_type`, `aggregate_id`, `type` and `payload`, and the type `Placed`.
+//! `rejection_with_code` builds a broker's rejection with an arbitrary error code. The fixture gives events and rejections the
+//! fixed times, attempts and texts that appear in the snapshot.
 
 use pgoutbox::internals::parked::{ParkedFilter, find, requeue, show, skip};
 
@@ -38,6 +42,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
     let [mut a, mut b, mut c] =
         [1, 2, 3].map(|n| fixture.event(place_at(n, 0), Some(&n.to_string())));
     a.refusal = Some(rejection_with_code("29"));
+    // These two are RabbitMQ destinations, which a filter can match by their exchange or by their whole routing key.
     b.destination = "exchange pay, routing key order.x".to_owned();
     c.destination = "default exchange, routing key jobs".to_owned();
     c.sink = None;
@@ -58,6 +63,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
         (by_id(place_at(2, 0)), vec![2]),
         (by_key("1"), vec![1]),
         (by_key("order/1"), vec![1]),
+        // A key matches as a whole or by its last part, but not by its first part.
         (by_key("order"), vec![]),
         (by_error_code("29"), vec![1]),
         (by_sink_or_destination("refund"), vec![1]),
@@ -88,8 +94,8 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
     halted.state = ParkedState::Halted;
     fixture.park(&[&events[..], &[halted]].concat()).await;
 
-    // A retry returns the first place of each matching queue. A skip takes a reason and a user, and returns the places of
-    // the skipped events.
+    // `requeue` implements `parked retry`, and returns the first place of each matching queue. `skip` takes a filter, a reason
+    // and a user, and returns the places of the skipped events.
     assert_eq!(requeue(session, holder, &by_key("2")).await.unwrap(), [place_at(4, 0)]);
     let skipped_by_empty_filter =
         skip(session, holder, &ParkedFilter::default(), "", "").await.unwrap();
@@ -103,9 +109,11 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
 
     // The record of a skip survives the takeover by the next session, even for the event at which the relay had halted.
     let holder = &EpochHolder::take(session, SLOT).await.unwrap();
+    let after_place = None;
     let limit = 9;
-    let skipped =
-        find(session, SLOT, &all_events(), &[ParkedState::Skipped], None, limit).await.unwrap();
+    let skipped = find(session, SLOT, &all_events(), &[ParkedState::Skipped], after_place, limit)
+        .await
+        .unwrap();
     let shown: Vec<_> = skipped
         .iter()
         .map(|line| (line.place(), line.skip_reason.as_deref(), line.skipped_by.as_deref()))

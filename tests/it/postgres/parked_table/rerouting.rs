@@ -3,6 +3,9 @@
 //!
 //! The fixture's `event` builds an event of the table `outbox` from a place and an optional key, and its `holder` is the right
 //! to write parked events. `place_at` takes a commit LSN and the event's index in that transaction.
+//!
+//! Those events are parked for the sink `events`, which the fixture's configuration does not have, so rerouting changes their
+//! sink. `fixture.row` builds a row from a schema, a table, column names and values.
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::Value;
@@ -78,7 +81,8 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         .sql()
         .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
         .await;
-    // An event's ID can be formatted differently from its column's value.
+    // The event was parked while the ID column was still named `id`. Its ID `a` lacks the trailing spaces of the column's value, so
+    // only the stored value can identify the row. `Omitted` stands for a payload of that many bytes that was not stored.
     let row = fixture.row(
         "public",
         "outbox",
@@ -100,6 +104,7 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         Config::parse(yaml, config_path, &|_variable| None).unwrap().postgres().unwrap().source;
     let renamed_table =
         Catalog::read_table(&fixture.session, &source, &source.tables[0]).await.unwrap().unwrap();
+    // `referenced_ids_sql` is the subquery with which retention finds the IDs of the rows that it must keep.
     let sql = format!(
         "SELECT * FROM renamed WHERE event_id IN ({})",
         parked::referenced_ids_sql(&renamed_table)

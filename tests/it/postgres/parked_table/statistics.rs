@@ -5,6 +5,9 @@
 //!
 //! No relay runs. The fixture calls the store's functions directly, and its `holder` identifies it as the relay's current
 //! owner, which writes require.
+//!
+//! A *queue* is the parked events of one ordering key. `load_pages` takes the place at which each page starts, a limit on the
+//! events per page, and a limit on bytes.
 
 use pgoutbox::internals::parked::{self, ParkedEvent};
 
@@ -15,7 +18,7 @@ on_each_postgres!(no_query_scans_the_table_for_each_event_or_page);
 
 const EVENT_COUNT: u32 = 6000;
 /// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an update does several of
-/// each. A full scan of an index touches about 50, which must exceed the limit.
+/// each. A full scan of an index touches about 50 blocks, so a plan that scans one for each event exceeds the limit.
 const MAX_BLOCKS_PER_EVENT: i64 = 25;
 const MAX_ROWS_PER_EVENT: i64 = 3;
 
@@ -53,6 +56,7 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     for batch in events.chunks(1000) {
         fixture.park(batch).await;
     }
+    // Each step may read an amount in proportion to the number of events that it handles, which is the second argument.
     meter.end_step("parking", EVENT_COUNT).await;
 
     // The events were parked for a sink that the configuration does not have, so rerouting changes them all.
@@ -87,6 +91,7 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
 
 /// Builds one event of the backlog. Every second event belongs to one busy key, and each other key has two events.
 fn backlog_event(fixture: &Fixture, number: u32) -> ParkedEvent {
+    // Each group of four consecutive numbers has two odd ones, which share the key `number / 4`.
     let key = if number.is_multiple_of(2) { "busy".to_owned() } else { (number / 4).to_string() };
     let commit_lsn = u64::from(number) + 1;
     let index_in_transaction = 0;
