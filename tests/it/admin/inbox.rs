@@ -35,6 +35,7 @@ fn init_inbox_command(arguments: &[&str]) -> Command {
 /// The service's role may not create the inbox, so the error names the command that an administrator must run.
 async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let database = Database::create(server, "inbox").await;
+    // The fixture's unprivileged relay role, which has the database's name, plays the consuming service.
     let service_url = database.relay_url();
     let admin_url = database.admin_url();
     let Output { status, stderr, .. } =
@@ -44,7 +45,7 @@ async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let fix = format!("`pgoutbox init --inbox --url ADMIN --role {role}`");
     assert!(status.code() == Some(1) && error.contains(&fix), "{error}");
 
-    // The command is idempotent, and so is the script that `--print` gives.
+    // Run the command twice, and then the script that `--print` gives, to show that both are idempotent.
     let outputs = [0, 1].map(|_| create_inbox(&["--url", &admin_url, "--role", role]));
     assert!(outputs[0].starts_with("created") && outputs[1].starts_with("exists"), "{outputs:?}");
     let script = create_inbox(&["--print", "--role", role]);
@@ -71,7 +72,8 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
     )
     .await;
 
-    // This runs the two SQL statements of each language's example, with the language as the message ID.
+    // Each language's example has two SQL statements: one claims a message ID, and one adds an amount to an account. Run them twice, with
+    // the language as the message ID.
     let page = read_repo_file("docs/inbox.md");
     for (n, language) in LANGUAGES.into_iter().enumerate() {
         let code = fenced_code_blocks(&page, language).concat();
@@ -87,7 +89,7 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
         assert_eq!(balance, (7 * (n + 1)).to_string(), "{language}");
     }
 
-    // The Rust example also runs as compiled code, which makes one more message.
+    // This file has a copy of the Rust example, `handle`. Running it handles one more message, in addition to the one per language.
     let [code] = fenced_code_blocks(&page, "rust")[..] else { panic!("one block of Rust") };
     assert!(include_str!("inbox.rs").contains(code), "the page has other code than this file");
     let mut client = database.connect().await;
@@ -97,12 +99,13 @@ async fn the_documented_consumers_handle_each_message_once(server: Server) {
     let balance = sql.value("SELECT balance FROM account").await.unwrap();
     assert_eq!(balance, (7 * (LANGUAGES.len() + 1)).to_string());
 
-    // The manual's SQL blocks must run too, and the inbox has counted one duplicate per message.
+    // The manual's SQL blocks must run too. The lower bound on their number proves that the search has found them.
     let sql_blocks = fenced_code_blocks(&page, "sql");
     assert!(sql_blocks.len() >= 4, "{sql_blocks:?}");
     for block in sql_blocks {
         sql.run(block).await;
     }
+    // `pgoutbox.claim` counts duplicates in this sequence, and every message was received twice.
     let count_duplicates = "SELECT pg_sequence_last_value('pgoutbox.inbox_duplicates')";
     assert_eq!(sql.value(count_duplicates).await.unwrap(), (LANGUAGES.len() + 1).to_string());
 }
@@ -172,6 +175,7 @@ async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     wait_until("a commit to wait", async || (sql.value(waits).await? == "1").then_some(())).await;
     let visible = sql.value("SELECT count(*) FROM outbox").await.unwrap().parse::<usize>().unwrap();
+    // The relay prints the visible rows' events, and then that of the waiting commit, which is already in the WAL.
     let event = relay.wait_printed(visible + 1).await.pop().unwrap();
     assert_eq!(visibility_and_row_count(sql, "the primary", &event).await, ["f", "0"]);
 
@@ -206,8 +210,8 @@ async fn the_documented_queries_report_when_a_row_is_visible(server: Server) {
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                       VALUES ('order', 'a', 'OrderPaid', '{}')";
 
-/// Runs the manual's visibility query for `event`, which is in the table row that is labeled `server_kind`.
-/// Returns its result (`t` or `f`), and the number of visible outbox rows with the event's ID.
+/// Runs the manual's visibility query for `event`. The manual has a Markdown table with one query per `server_kind`, in backticks and
+/// with the placeholders `$lsn` and `$xid`. Returns the result (`t` or `f`), and the number of visible outbox rows with the event's ID.
 async fn visibility_and_row_count(
     sql: &Sql,
     server_kind: &str,

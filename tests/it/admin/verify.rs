@@ -46,8 +46,12 @@ fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
 /// Edits the stored progress so that every existing row counts as processed, even while other tests have transactions open
 /// on the server. The relay must be stopped, or it would overwrite that progress.
 pub(crate) async fn record_all_rows_as_processed(database: &Database) {
-    // The state row keeps its progress as JSON in the column `polled`. `own` is this statement's transaction ID, so the
-    // snapshot `own:own:` sees every earlier transaction. The state row's `epoch` is the transaction that last wrote it.
+    // The row `<slot>/state` keeps the relay's progress as JSON in the column `polled`, in both modes. `own` is this statement's
+    // transaction ID. The update sets:
+    // - `at` and `position`, the time and the LSN of the progress, to the present;
+    // - `snapshot` and `horizon`, which say which transactions are processed, to include all those before `own`. The text `own:own:` is a
+    //   `pg_snapshot` with no open transaction;
+    // - `epoch`, which must be the ID of the transaction that last wrote the row.
     let update = "
         UPDATE pgoutbox.relay SET epoch = own, polled = polled::jsonb || jsonb_build_object(
             'at', now()::text, 'position', pg_current_wal_insert_lsn(),

@@ -4,7 +4,7 @@
 //! as the consumer group `billing`, and *sweeps* (rereads) each period later for rows that were inserted late.
 //! `OutboxRow::aged` takes an event number, a key number and an age in seconds. `OutboxRow::new` omits the age.
 //! `Fixture::without_group` creates the tables without running `init`. `wait_committed` waits until the group's stored
-//! offsets have passed a row.
+//! offsets have passed a row. `resent_numbers` returns the numbers of all events that have been resent to Kafka so far.
 
 use serde_json::{Value, json};
 
@@ -27,7 +27,8 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     run_successfully(&fixture.settings, "init");
     let mut relay = Relay::streaming(&fixture.settings).await;
     relay.wait_status("a clean audit", |it| unread_bucket_count(it) == 0).await;
-    // Retention offers to delete the five-hour-old row only once its last sweep has run.
+    // Wait until the relay has finished sweeping the bucket of `old`, so that only the audit can find a row that is added there below.
+    // A dry run of `clean` shows this, because retention offers to delete a row only after its last sweep.
     crate::support::wait_until("the last sweep", async || {
         run_successfully(&fixture.settings, "clean --keep 1h --dry-run")
             .contains("1 row of")
@@ -35,8 +36,8 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
     })
     .await;
 
-    // Four writer mistakes each cause a stray row: a negative remainder as in Java, another bucket format, another
-    // partition count, and a bucket in another time zone.
+    // Four mistakes of a writer each cause a stray row. Event 2 has a negative partition, as Java's `hash % 4` can give. Event 3 has
+    // another bucket format, event 4 assumes more partitions, and event 6 has the bucket of a time zone that is five hours behind.
     fixture.keyspace.insert(OutboxRow { partition: -3, ..OutboxRow::aged(2, 1, 240) }).await;
     fixture
         .keyspace
@@ -76,6 +77,7 @@ async fn stray_rows_are_reported_and_delivered_on_request() {
         &["1 row"],
     );
     run_successfully(&fixture.settings, "audit");
+    // These are still only the events 2 to 6.
     assert_eq!(fixture.resent_numbers().len(), 5);
 }
 
@@ -87,7 +89,7 @@ async fn every_stray_bucket_reaches_its_shard() {
     });
     run_successfully(&shards[0], "init");
 
-    // These rows fill 60 stray buckets: two minutes in each of the partitions -1 to -30.
+    // These rows fill 60 stray buckets. Each of the partitions -1 to -30 gets a row that is 30 minutes old, and one that is 29.
     for n in 0..60_u32 {
         let partition = -1 - (n % 30).cast_signed();
         let age_minutes = u64::from(30 - n / 30);
@@ -123,6 +125,7 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
     fixture.keyspace.commit_offsets("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
     run_successfully(&fixture.settings, "init");
 
+    // Both rows precede the offsets that `init` has adopted, but `clean` must report that the audit holds event 2 back.
     assert_contains_all(
         &run_successfully(&fixture.settings, "clean --keep 5m"),
         &["1 row by the audit"],
@@ -131,6 +134,8 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
     fixture.wait_committed("billing", &present).await;
     run_successfully(&fixture.settings, "audit --resend");
     assert_eq!(fixture.resent_numbers(), [2]);
-    // Retention can now empty the table. The empty CQL condition counts all rows.
-    fixture.clean_until("", /* remaining rows */ 0).await;
+    // Retention can now empty the table. This repeats `clean` until that has happened.
+    let no_where_clause = "";
+    let remaining_rows = 0;
+    fixture.clean_until(no_where_clause, remaining_rows).await;
 }

@@ -3,6 +3,9 @@
 //! The relay is the consumer group `billing`. A *sweep* rereads a period later, to find rows that were inserted late.
 //! A row is built from an event number and a key number, and `$k` in CQL expands to the test's keyspace.
 //! `wait_while_progressing` repeats a probe until it returns `Ok`, and fails if its `Err` value stops changing.
+//!
+//! A `Fixture` has a keyspace, a Kafka topic with a `reader`, and the settings of a relay between them. A cluster's first node is in the
+//! data center `dc1`, and all nodes run without hinted handoff.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -52,8 +55,9 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
     // The first node needs no extra configuration. Nodes 2 and 3 join its data center.
     let first = PrivateCassandra::start("").await;
     let (_second, mut third) = tokio::join!(first.start_peer(2, "dc1"), first.start_peer(3, "dc1"));
-    let mut fixture = fixture_on_cluster(&first, 2, "'dc1': 3").await;
-    // An insert that waits for the killed node is late, and needs a sweep.
+    let peers = 2;
+    let mut fixture = fixture_on_cluster(&first, peers, "'dc1': 3").await;
+    // An insert that waits for the killed node can complete after the relay has read past its offset. The sweep after 30 s finds that row.
     let relay =
         Relay::streaming(&fixture.settings_with_source_option("sweeps", json!(["1s", "30s"])))
             .await;
@@ -69,7 +73,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
 
     // The writer spreads rows over seven keys, and remembers those that Cassandra has acknowledged.
     let mut written = HashSet::new();
-    // A soak run, the long variant of the tests, inserts more frequently.
+    // It inserts every 50 ms, or every 20 ms in a soak run, which is the long variant of the tests.
     let mut ticks = tokio::time::interval(Duration::from_millis(small_unless_soak(50, 20)));
     let load = async {
         for n in 0..u32::MAX {
@@ -101,9 +105,12 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
     // Each data center has one node, with the default configuration.
-    let mut first = PrivateCassandra::start("").await;
-    let second = first.start_peer(2, "dc2").await;
-    let mut fixture = fixture_on_cluster(&first, 1, "'dc1': 1, 'dc2': 1").await;
+    let extra_yaml = "";
+    let mut first = PrivateCassandra::start(extra_yaml).await;
+    let node_number = 2;
+    let second = first.start_peer(node_number, "dc2").await;
+    let peers = 1;
+    let mut fixture = fixture_on_cluster(&first, peers, "'dc1': 1, 'dc2': 1").await;
     let writer = Keyspace::connect(
         &second.address(),
         "dc2",
@@ -128,7 +135,7 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
 
     relay.kill();
     first.restart().await;
-    // Without hints or repair, the returned data center has none of the rows, and it coordinates the relay's reads.
+    // Without hints or repair, `dc1` has none of the rows after its restart. The next relay connects to `dc1`, and must still find them.
     let local = Keyspace::connect(
         &first.address(),
         "dc1",
@@ -147,6 +154,7 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
+    // Each `Certificates` is a CA with the given name, and a server certificate for the given host. The node starts with the first.
     let certificates = Certificates::new("tests", "127.0.0.1");
     let identity = certificates.pem_keystore();
     let other_certificates = Certificates::new("other", "127.0.0.1");
@@ -213,7 +221,8 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
             .contains("right-secret")
     );
 
-    // The node returns with a certificate of another CA, which the relay must reread.
+    // Replace the node's certificate and the relay's CA file with those of the other CA. To reconnect after the node's restart, the relay
+    // must read its CA file again.
     for (new, old) in [
         (other_certificates.pem_keystore(), identity),
         (other_certificates.ca_certificate(), certificates.ca_certificate()),
@@ -221,7 +230,7 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
         std::fs::write(old, std::fs::read(new).unwrap()).unwrap();
     }
     node.restart().await;
-    // The row is dated ahead, so that it is not late even if the insert has to wait for the connection.
+    // The row is dated 10 s ahead, so that the relay does not read past its offset while the insert waits for the connection.
     wait_until("a new connection", async || {
         fixture
             .keyspace

@@ -2,6 +2,7 @@
 //!
 //! `Fixture::new` creates the tables and runs `init`. `settings_with_source_option` changes one key under `source.cassandra`.
 //! `OutboxRow::aged` takes an event number, a key number and an age in seconds.
+//! The node is in the data center `dc1`, and the rows' buckets are minutes in UTC, such as `2026-01-02T03:04`.
 
 use regex::Regex;
 use serde_json::{Value, json};
@@ -79,6 +80,7 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
         .settings_with_source_option("delay", "20m")
         .with("routes.0.match.payload_version", "1");
     let mut relay = Relay::streaming(&settings).await;
+    // The lag would be at least 1200 s if it included the delay. The two limits below only need to be well under that.
     let is_current =
         |status: &Value| status["monitor"]["lag_seconds"].as_f64().is_some_and(|lag| lag < 60.0);
     let status = relay
@@ -118,6 +120,7 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_delivers_a_row() {
     let mut fixture = Fixture::for_keyspace(crate::support::Keyspace::create().await).await;
+    // Give the example the test's keyspace and the test's topic prefix, which is a topic name with an empty suffix.
     let example = include_str!("../../../connectors/cassandra.yaml")
         .replace("keyspace: shop", &format!("keyspace: {}", fixture.keyspace.name))
         .replace("outbox.event.", &fixture.topics.name(""));

@@ -8,6 +8,9 @@
 //!
 //! The `Fixture` has a keyspace with the outbox tables, a Kafka topic with a `reader`, and the settings of a relay between
 //! them. `Fixture::new` also runs `init` for the group, which `without_group` leaves to the test.
+//!
+//! Rows have the topic `orders`. Key number 2 gives the key `k2`, and a row's partition is its key number modulo 4. The Kafka sink is
+//! named `events`. The setting `sweeps` says how long after the first read each sweep runs.
 
 use std::time::Duration;
 
@@ -83,6 +86,7 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
     let fixture = Fixture::new().await;
     let rabbit = rabbit_with_orders_queue();
     let url = rabbit.relay_url();
+    // Extract the broker's port from a URL of the form `amqp://user:password@host:port/vhost`.
     let port = url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap();
     let proxy = Proxy::start(port).await;
     let settings = fixture.settings_with_source_option("sweeps", json!(["1s", "5s", "20s"]));
@@ -98,7 +102,8 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
     let mut relay = Relay::streaming(&settings).await;
     fixture.wait_committed("billing", &first).await;
 
-    // The broker cannot acknowledge event 2, so three updates of the lock table must leave the offsets before it.
+    // With the proxy frozen, the broker cannot acknowledge event 2. Wait until the relay has renewed its locks in `consumer_lock` three
+    // times, which gives it ample opportunity to commit offsets. All offsets must still precede event 2.
     proxy.freeze();
     let row = fixture.insert(2, 0).await;
     relay
@@ -122,6 +127,7 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
 
     // After a crash, the next relay delivers the event.
     relay.kill();
+    // Discard the frozen connections with their data, and then accept new ones.
     proxy.cut();
     proxy.resume();
     let _relay = Relay::streaming(&settings).await;
@@ -143,6 +149,8 @@ async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
     let before = fixture.reader.read_to_end().len();
     fixture.keyspace.insert(late).await;
 
+    // This relay's sweeps are due within 2 s, so it sends event 1 and then repeats event 2. The long lease keeps a busy machine from
+    // ending its session, which could send them twice.
     let mut relay = Relay::streaming(
         &fixture
             .settings_with_source_option("sweeps", json!(["1s", "2s"]))
@@ -167,7 +175,9 @@ async fn a_bucket_pool_in_a_custom_table_is_merged_by_offset() {
     fixture.keyspace.run(table).await;
     // The rows are 50 minutes apart, end at the present, and rotate through three buckets.
     for n in 1..=30 {
-        let offset = OutboxRow::aged(n, 0, u64::from(30 - n) * 3000).offset;
+        let age_seconds = u64::from(30 - n) * 50 * 60;
+        let offset = OutboxRow::aged(n, 0, age_seconds).offset;
+        // The values are the topic, the partition, the bucket, the offset, the key, the payload and the headers as JSON.
         let values = format!(r#"'orders', 1, {}, {offset}, 17, '{n}', '{{"n": {n}}}'"#, n % 3);
         fixture
             .keyspace
@@ -233,7 +243,8 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
     let mut fixture = Fixture::new().await;
-    let server = NatsServer::start("");
+    let extra_config = "";
+    let server = NatsServer::start(extra_config);
     let streams = server.streams().await;
     streams
         .create("orders", json!({"duplicate_window": Duration::from_secs(3600).as_nanos()}))
@@ -243,6 +254,7 @@ async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
         .with("sinks", json!({"out": {"nats": {"servers": server.url()}}}))
         .with("routes", json!([{"subject": "orders"}]));
 
+    // The first relay delivers event 2, and stops before any sweep. Event 1 is then inserted, for the second relay's sweep to find.
     let late = OutboxRow::aged(1, 0, 90);
     let last = fixture.insert(2, 0).await;
     let mut relay = Relay::streaming(&fixture.settings_with_source_option("sweeps", "1h")).await;

@@ -18,6 +18,9 @@ use time::OffsetDateTime;
 use super::fixture::{Fixture, assert_contains_all, assert_fails_with, run_successfully};
 use crate::support::{Keyspace, OutboxRow, Relay};
 
+/// The empty CQL condition, with which `clean_until` counts every row of the table.
+const ALL_ROWS: &str = "";
+
 /// Checks delivery, `resend` and retention on a table with a 30-year-old row, and a bucket in which a live row follows more
 /// tombstones than one read may cross. `pool_bucket` names the only bucket of a pool, and `None` selects minute buckets.
 async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>) {
@@ -28,12 +31,13 @@ async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>)
     }
     let in_configured_bucket =
         |row: OutboxRow| OutboxRow { bucket: pool_bucket.map_or(row.bucket, str::to_owned), ..row };
+    // The tombstones are in the minute that began about 20 minutes ago. `row` builds an event of key 0, in partition 0, within that minute.
     let start = (OffsetDateTime::now_utc() - Duration::from_secs(1200)).replace_second(0).unwrap();
     let row = |n, millis: u32| {
         in_configured_bucket(OutboxRow::at(n, 0, start + Duration::from_millis(millis.into())))
     };
 
-    // Each expired row leaves four tombstones, so 26% of the limit in rows just exceeds it. These rows fill the first
+    // Each expired row leaves four tombstones, so a row count of 26% of the tombstone limit reaches 104% of it. These rows fill the first
     // 52 seconds of the minute, and the live row follows at 55 seconds.
     let count = fixture.keyspace.max_tombstones_per_read().await / 100 * 26;
     let expired = Vec::from_iter((0..count).map(|n| row(n, n * 52_000 / count)));
@@ -41,7 +45,7 @@ async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>)
     fixture.keyspace.insert(in_configured_bucket(OutboxRow::aged(1, 1, 30 * 365 * 86_400))).await;
     let behind_tombstones = fixture.keyspace.insert(row(2, 55_000)).await;
 
-    // The group's offsets date from 1970.
+    // The group's offsets in all four partitions date from 1970.
     fixture.keyspace.commit_offsets("billing", ["minTimeuuid(0)"; 4]).await;
     run_successfully(&fixture.settings, "init");
     run_successfully(&fixture.settings, "check");
@@ -50,6 +54,7 @@ async fn assert_reads_past_tombstones_and_empty_years(pool_bucket: Option<&str>)
     fixture.assert_delivered(&[1, 2, 3]);
     fixture.wait_committed("billing", &last).await;
 
+    // Only events 2 and 3 are from the last hour.
     assert_contains_all(
         &run_successfully(&fixture.settings, "resend --since 1h --dry-run"),
         &["2 events"],
@@ -77,6 +82,7 @@ async fn reads_pass_tombstones_and_empty_years_in_a_bucket_pool() {
 async fn stray_rows_that_outlive_retention_stay_a_warning() {
     let mut fixture = Fixture::without_group().await;
     fixture.settings = fixture.settings_with_source_option("sweeps", "1s");
+    // These two rows are stray, because their buckets `8` and `9` do not name a minute.
     for n in [8, 9] {
         fixture
             .keyspace
@@ -86,8 +92,8 @@ async fn stray_rows_that_outlive_retention_stay_a_warning() {
     fixture.keyspace.insert(OutboxRow::aged(1, 0, 1800)).await;
     run_successfully(&fixture.settings, "init");
     let _relay = Relay::streaming(&fixture.settings).await;
-    // Retention leaves only the two stray rows in the table. `check` must still succeed, although no bucket matches.
-    fixture.clean_until("", 2).await;
+    // Retention leaves only the two stray rows. `check` must still succeed, although no remaining bucket has the configured format.
+    fixture.clean_until(ALL_ROWS, 2).await;
     assert_contains_all(
         &run_successfully(&fixture.settings, "check"),
         &["2 of 2 sampled buckets do not match"],
@@ -111,6 +117,7 @@ async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
     // These offsets differ only in their last byte. A `timeuuid` column compares it as signed, and would sort the last
     // two first.
     let (time_bits, _) = first.offset.as_u64_pair();
+    // The lower half of a standard UUID begins with the bits `10`.
     let variant_bit = 1 << 63;
     let ids = [0x00, 0x7F, 0x80, 0xFF].map(|last_byte| {
         CqlTimeuuid::from_u64_pair(time_bits, variant_bit | last_byte).to_string()
@@ -136,5 +143,5 @@ async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
 
     // The audit reports event 4, which is the only row that retention leaves in the table.
     assert_fails_with(&fixture.settings, "audit", &["not time-based"]);
-    fixture.clean_until("", 1).await;
+    fixture.clean_until(ALL_ROWS, 1).await;
 }

@@ -51,7 +51,8 @@ impl Fixture {
         }
     }
 
-    /// Returns the settings with `source.cassandra.<key>` changed, and with a free HTTP port for a second process.
+    /// Returns the settings with `source.cassandra.<key>` changed, and with a new HTTP port, so that a relay with these
+    /// settings can run beside another.
     pub(super) fn settings_with_source_option(
         &self,
         key: &str,
@@ -60,8 +61,10 @@ impl Fixture {
         self.settings.clone().with(&format!("source.cassandra.{key}"), value).with_free_http_port()
     }
 
-    /// Inserts event number `n` with key number `key` and the current time. Call this while no relay runs: if the insert took
-    /// longer than the `delay` setting, a running relay would already have read past the row.
+    /// Inserts event number `n` with the key `k<key>` and the current time.
+    ///
+    /// Prefer to call this while no relay runs. A relay reads only `source.cassandra.delay` behind the present, so it could read past
+    /// the row's offset before a slow insert has completed.
     pub(super) async fn insert(&self, n: u32, key: u32) -> OutboxRow {
         self.keyspace.insert(OutboxRow::new(n, key)).await
     }

@@ -78,8 +78,11 @@ async fn shards_split_a_group_and_another_group_gets_everything() {
     for settings in &configurations {
         run_successfully(settings, "init");
     }
+    // A relay without a shard setting may not join the sharded group.
     assert_fails_with(&fixture.settings, "run", &["has 2 shards", "source.cassandra.shard.of"]);
 
+    // Event `n` is in partition `n % 4`. Shard 0 reads the even partitions, shard 1 the odd ones, and the group `audit` all of them, so
+    // each of the eight events is sent twice.
     for n in 0..8 {
         fixture.insert(n, n).await;
     }
@@ -97,6 +100,7 @@ async fn shards_split_a_group_and_another_group_gets_everything() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_lease_holder_is_fenced_and_stands_by() {
     let mut fixture = Fixture::new().await;
+    // Both instances read 2 s behind the present, so that they do not read past the row below while it is being inserted.
     let mut holder = Relay::streaming(&fixture.settings_with_source_option("delay", "2s")).await;
     let mut standby = Relay::start(&fixture.settings_with_source_option("delay", "2s"));
     standby.wait_state("standby").await;
@@ -122,6 +126,7 @@ async fn old_rows_of_an_added_partition_are_delivered() {
 
     // This row is older than the relay's position, and is in a partition that is not configured yet.
     fixture.keyspace.insert(OutboxRow { partition: 5, ..OutboxRow::aged(2, 5, 7200) }).await;
+    // Partitions count from 0, so `check` advises at least six.
     assert_contains_all(
         &run_successfully(&fixture.settings, "check"),
         &["partition 5", "at least 6"],

@@ -2,6 +2,8 @@
 //!
 //! `HealthySetup` is a database in which `check` finds no problem, and `Rabbit` is a fresh virtual host. `wait_for_warning`
 //! returns the fix of the warning that has all the given words, and `code_spans` the parts of a fix between backticks.
+//!
+//! The relay's sink is named `tasks`, and `create_layout` declares the exchange and the queues that it sends to. `ctl` runs `rabbitmqctl`.
 
 use super::*;
 use crate::support::PrivateRabbit;
@@ -35,7 +37,8 @@ async fn a_broker_limit_below_the_largest_event_is_reported(version: RabbitVersi
         .await;
 }
 
-/// A quorum queue drops a message that is redelivered too often. Only version 4.0 has such a limit by default.
+/// A quorum queue drops a message that is redelivered too often. Version 4.0 allows 20 redeliveries by default, whereas
+/// version 3.10 has a limit only if the queue is declared with one.
 async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
     let database = Database::create(version.postgres(), "returns").await;
     database.create_outbox().await;
@@ -52,6 +55,7 @@ async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
 
     let fix = wait_for_warning(&settings, &["queue `it's.1`", limit, "delivery limit"]).await;
     if version == RabbitVersion::Newest {
+        // The fix is a command that sets a policy, in which a limit of -1 means unlimited.
         rabbit.node().run_shell_line(&code_spans(&fix)[0]);
         let policies = ["list_queues", "-p", rabbit.name(), "effective_policy_definition"];
         let policies = rabbit.node().ctl(&policies);
@@ -61,6 +65,7 @@ async fn a_queue_with_a_delivery_limit_is_reported(version: RabbitVersion) {
 
 async fn a_resource_alarm_is_named(version: RabbitVersion) {
     let healthy = HealthySetup::new(version.postgres()).await;
+    // An alarm blocks all publishers of a node, so the test needs a node that no other test is using.
     let broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "alarm");
     rabbit.create_layout(QueueKind::Classic);

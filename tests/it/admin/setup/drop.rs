@@ -2,6 +2,8 @@
 //!
 //! The relay's role, slot and publication have the name of the test's database, unless a test configures others.
 //! `init` runs that command as the administrator, and `check(…).findings(level)` lists the findings of `pgoutbox check`.
+//! `run_command` connects as the relay's role unless it gets `--url`. The relay is named `orders`. In a fix, `ADMIN` stands for the
+//! administrator's URL, and `code_spans` returns the parts between backticks.
 
 use super::*;
 
@@ -72,6 +74,7 @@ async fn drop_removes_what_init_created_and_is_idempotent(server: Server) {
              dropped  receipts of {name}\ndropped  schema pgoutbox: no relays remain\ndropped  slot {name}\n"
         )
     );
+    // The dry run has printed the same lines in the present tense.
     assert_eq!(planned, stdout.replace("dropped ", "drop    ").replace("kept ", "keep "));
     assert_eq!(relay_objects(&database).await, [""; 0]);
     assert_eq!(database.sql().value("SELECT count(*) FROM outbox").await.as_deref(), Some("1"));
@@ -90,7 +93,7 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     // `drop` refuses while a relay is connected to the slot.
     let mut relay = Relay::streaming(&settings).await;
     let walsender_pid = database.walsender().await.unwrap().pid;
-    // Killing the backend would restart PostgreSQL, so the fix must be about the client.
+    // The fix must tell the operator to stop the client. Killing the server process with this PID could make PostgreSQL restart.
     let client =
         format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {walsender_pid})");
     assert_drop_refuses(&database, &settings, &[&client, "stop that client first"]).await;
@@ -103,7 +106,8 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
-    // It refuses while a dead letter is stored. The second of these two rows was skipped, and so does not count.
+    // It refuses while a dead letter is stored. The column `fate` makes one of these rows a dead letter, and the other a skipped event,
+    // which does not count. The remaining values are placeholders.
     let park = "INSERT INTO pgoutbox.parked (slot, commit_lsn, ordinal, id, fate, destination, committed_at, xid,
                   table_schema, table_name, column_names, column_types, column_values, is_escaped, size,
                   id_hash, unit_hash)
@@ -157,7 +161,8 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     let database = Database::create(server, "keep").await;
     let name = database.name();
     let sql = database.sql();
-    // The first relay adopts an existing publication and slot. The other two share a publication that `init` creates.
+    // The first relay adopts an existing slot, and the publication that `create_outbox` creates with the table. The other two relays share
+    // a publication that `init` creates.
     database.create_outbox().await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     let first = stdout_settings(&database);
@@ -194,7 +199,7 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     assert!(stdout.contains("not marked as created by `init`"), "{stdout}");
 }
 
-/// An abandoned slot fills the disk. Its relay's configuration may be gone, so another relay's must suffice to drop it.
+/// An abandoned slot fills the disk. Its relay's configuration file may be gone, so `drop --slot` must work with the file of another relay.
 async fn check_reports_an_abandoned_slot_and_its_fix_drops_it(server: Server) {
     let database = Database::create(server, "left").await;
     let name = database.name();
@@ -278,7 +283,8 @@ async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
-    // `drop` needs the relay role's replication privilege, and must own the publication. Otherwise it removes nothing.
+    // The owner may not drop a slot, so `drop` needs the replication privilege of the relay's role. The role in `--url` must also own the
+    // publication. If either condition is not met, `drop` removes nothing.
     for (change, undo) in [
         (format!("ALTER ROLE {name} NOREPLICATION"), format!("ALTER ROLE {name} REPLICATION")),
         (

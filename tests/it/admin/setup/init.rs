@@ -2,6 +2,7 @@
 //!
 //! The relay's role, slot and publication have the name of the test's database.
 //! The helper `init` runs that command as the administrator, asserts that it succeeds, and returns its output.
+//! `run_command` connects as the relay's role unless it gets `--url`. Strings such as `a28` only become part of a database's name.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
@@ -15,13 +16,13 @@ on_postgres!(
 );
 on_each_postgres!(init_creates_everything_that_check_requires);
 
-/// `init` looks up the blocking transaction every 5 s, so this timeout deliberately coincides with its second lookup. The
-/// error must name the transaction even if that lookup finds nothing.
+/// How long `init` may wait for the slot's creation. It looks up the blocking transaction every 5 s, so the second lookup races with this
+/// timeout, and may find that nothing is waiting any more. The error must name the transaction even then.
 const SLOT_TIMEOUT: &str = "10s";
 
 /// Describes what `init` creates, as sorted rows that can be compared between databases because they omit the names that
 /// differ. The parts of the query cover the tables' columns, the publication, the relay's state row (`marker`), the slot
-/// and the role's privileges.
+/// and the role's privileges. The `UNION` forces each part into the same five columns, so their names and positions have no meaning.
 async fn describe_setup(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
     let query = format!(
@@ -74,6 +75,7 @@ async fn init_creates_everything_that_check_requires(server: Server) {
     }
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
+    // The slot is a failover slot from PostgreSQL 17. Older versions lack that column, so `to_jsonb` is used to read it as NULL.
     let failover = "SELECT to_jsonb(s) ->> 'failover' FROM pg_replication_slots AS s
                     WHERE slot_name = current_database()";
     let expected = (server.major() >= 17).then(|| "true".to_owned());
@@ -168,6 +170,7 @@ async fn an_existing_slot_is_adopted(server: Server) {
     assert_eq!(database.sql().rows(created_at_query).await, [[None]]);
     assert_eq!(check(&settings).await.findings("error"), [""; 0]);
 
+    // Without the state row, `check` warns that the existing slot would be adopted.
     database.sql().run("DELETE FROM pgoutbox.relay").await;
     check(&settings).await.expect_finding_and_get_fix("warning", &["adopts it"]);
 }

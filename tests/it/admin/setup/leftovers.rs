@@ -70,6 +70,8 @@ async fn a_polling_relay_leaves_an_index_and_a_column_privilege(server: Server) 
     let database = Database::create(server, "index").await;
     database.create_outbox().await;
     let sql = database.sql();
+    // A polling relay uses `processed_at` as its status column, so `init` grants the privilege to update it, and creates an index.
+    // The index on `type` belongs to the application.
     sql.run("ALTER TABLE outbox ADD processed_at timestamptz; CREATE INDEX ON outbox (type)").await;
     let settings = stdout_settings(&database).with("source.postgres.mode", "table");
     init(&database, &settings, &[]).await;
@@ -111,7 +113,7 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
     assert!(output.contains(&format!("only if no remaining relay ({other})")), "{output}");
     assert!(output.contains("ON TABLE pgoutbox.relay FROM"), "{output}");
 
-    // The configured relay stays, and needs its role.
+    // This drops the second relay with the first relay's configuration. The first relay still needs its role, so nothing is revoked.
     let output = run_drop_ok(&database, &first, &["--slot", &other]).await;
     assert!(!output.contains("REVOKE"), "{output}");
 

@@ -29,8 +29,9 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
         sql.run(&migration).await;
         assert!(sql.try_run(&migration).await.is_err());
 
-        // The advised `init` must add no index, and the relay must deliver this event, which is written before it.
+        // This event is written between the migration and the advised `init`, and the relay must still deliver it.
         sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
+        // The migration has created all indexes, so `init` must not add one.
         let indexes = "SELECT count(*) FROM pg_indexes WHERE tablename = 'outbox'";
         let before = sql.value(indexes).await;
 
@@ -52,11 +53,12 @@ async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server
     let printed =
         Relay::command(&settings, "init --print --migration --create-table --partitioned", &[]);
     sql.run(&String::from_utf8(printed.stdout).unwrap()).await;
+    // The migration creates only the default partition. A plain `init` adds no daily partitions either, and prints a warning.
     assert!(init(&database, &settings, &[]).await.contains(WARNING));
 
     sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
     let fix = check(&settings).await.expect_finding_and_get_fix("warning", &[WARNING]);
-    // Run the first command that the fix quotes in backticks.
+    // Run the first command that the fix quotes in backticks. `check` then reports that the daily partitions exist.
     Relay::run_command_line(
         &settings,
         &code_spans(&fix)[0].replace("ADMIN", &database.admin_url()),

@@ -1,5 +1,9 @@
 //! Tests the safeguards against operator mistakes: commands that are aimed at the wrong relay or server, options that
 //! cannot be undone, and options that have no effect.
+//!
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number. `run_parked` runs `pgoutbox parked`, and
+//! `parked_numbers` lists the numbers of the stored events in a given state. `with_short_waits` makes the relay park an event after 1 s.
+//! The relay's role has the name of the test's database.
 
 use std::fs;
 
@@ -52,7 +56,7 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
     let status = run_command(&stopped, "status", &["--json"]).await;
     assert!(!status.success && status.stderr.contains("has slot `billing`"), "{status:?}");
 
-    // Another address may lead to the same database, so that is only a warning.
+    // If only the database's host name differs from the running relay's, the command just warns, because both may name the same server.
     let moved_url = database.relay_url().replace("127.0.0.1", "localhost");
     let moved = running.clone().with("source.postgres.url", moved_url);
     let output = run_parked(&moved, &["retry", "--all"]);
@@ -61,7 +65,7 @@ async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: 
     let output = run_parked(&running, &["retry", "--all"]);
     assert!(output.status.success() && !stderr(&output).contains("warning"), "{output:?}");
 
-    // `--url` may name any relay.
+    // With an explicit `--url`, the command acts on that relay although it does not match the configuration, and only warns.
     let url = format!("http://127.0.0.1:{}", running.http_port());
     let output = run_parked(&stopped, &[&skip[..], &["--url", &url]].concat());
     assert!(output.status.success(), "{output:?}");
@@ -81,7 +85,7 @@ async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
     let commands: [(&'static str, &[&str]); 4] =
         [("init", &[]), ("recover", &[]), ("reshard", &["--to", "1"]), ("drop", &[])];
     for (name, arguments) in commands {
-        // A command omits the warning if the two servers take more than 3 s to answer.
+        // The command is repeated, because it omits the warning if the two servers take more than 3 s to answer, as on a busy machine.
         let to_other_server = [arguments, &["--url", other_server.as_str()]].concat();
         wait_until(&format!("`{name}` to warn about the other server"), async || {
             let output = run_command(&settings, name, &to_other_server).await;
@@ -129,13 +133,14 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
         let line = format!("{} {line} -c {}", settings.program.display(), file.display());
 
         // The command warns and counts down, and Ctrl-C cancels it. Nothing else is typed at the terminal.
-        let mut waiting = Relay::start_on_terminal(&line, "");
+        let no_input = "";
+        let mut waiting = Relay::start_on_terminal(&line, no_input);
         waiting.wait_for_log(&["warning: ", warning]).await;
         waiting.interrupt();
         assert!(!waiting.wait_exit().await.success(), "{}", waiting.whole_log());
 
-        // The same warning shows that the canceled command has changed nothing.
-        let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), "");
+        // `--yes` skips the countdown. The warning is still the same, which shows that the canceled command has changed nothing.
+        let mut confirmed = Relay::start_on_terminal(&format!("{line} --yes"), no_input);
         assert!(confirmed.wait_exit().await.success(), "{}", confirmed.whole_log());
         let output = confirmed.whole_log();
         assert!(output.contains(warning) && !output.contains("Continuing in"), "{output}");

@@ -50,6 +50,7 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
             let count = random.random_range(1..6);
             let text: String =
                 (0..count).map(|_| *TEXT_FRAGMENTS.choose(&mut random).unwrap()).collect();
+            // `dollar_quote` returns a delimiter such as `$pgoutbox$` that is safe to put around the text.
             let delimiter = dollar_quote(&text);
             let name = escape_identifier(&text);
             // The text is used in a comment and a literal, between dollar quotes, and as an identifier.
@@ -64,7 +65,8 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
     }
 }
 
-/// The names contain line ends, quotes and the placeholders of the script's templates.
+/// `init --print` builds its script by replacing text in SQL templates. These names contain line ends, quotes, the script's dollar-quote
+/// delimiters, and text from the templates, such as `public.outbox`. The script must create objects with exactly these names.
 async fn names_stay_text_in_the_printed_script(server: Server) {
     let database = Database::create(server, "names").await;
     let publication = "p$pgoutbox$ '\nSELECT 1/0; $slot$ public.outbox `\\";

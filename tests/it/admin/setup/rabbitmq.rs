@@ -1,6 +1,7 @@
 //! Tests what `check` reports about RabbitMQ's exchanges, bindings and queues before any event is sent.
 //!
 //! The RabbitMQ sink is named `tasks`, and `EXCHANGE` is the exchange of its catch-all route.
+//! The JSON passed to `create_exchange` and `create_queue` has their AMQP arguments. `bind` takes an exchange, a queue and a binding key.
 
 use serde_json::json;
 
@@ -25,6 +26,7 @@ async fn check_reports_unbound_routing_keys_and_queues_that_drop_messages(versio
     rabbit.create_queue("kept", QueueKind::Quorum, json!({"x-dead-letter-exchange": "late"}));
     rabbit.create_queue("work", QueueKind::Classic, json!({"x-message-ttl": 1000}));
     rabbit.bind(EXCHANGE, "small", "payment.made");
+    // `*` is a wildcard only as a whole word, so `payment.stored` matches only the second of these patterns.
     rabbit.bind(EXCHANGE, "kept", "payment.st*");
     rabbit.bind(EXCHANGE, "kept", "*.stored");
 

@@ -4,6 +4,7 @@
 //!
 //! `init` and `check` run those commands, and `Refusal::from_run` runs a relay that must refuse to start. Their lists hold
 //! further arguments. `code_spans` returns the parts of a fix between backticks.
+//! Strings such as `a08` only become part of a database's name.
 
 use super::*;
 use crate::support::{self, Refusal, Sql};
@@ -30,6 +31,7 @@ async fn the_printed_fix_recovers_from_a_dropped_slot(server: Server) {
         let began = sql.value("SELECT now()").await.unwrap();
         table.insert(sql, 1..=3).await;
         relay.wait_printed(3).await;
+        // `published_at` is the time of the relay's stored progress.
         let has_stored_progress = format!(
             "SELECT published_at > '{began}' FROM pgoutbox.relay WHERE slot = current_database()"
         );
@@ -128,7 +130,8 @@ async fn state_from_another_server_is_an_error_until_recovery(server: Server) {
     let database = Database::create(server, "system").await;
     let settings = stdout_settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    // This simulates a restored dump: the stored system identifier and table OID (`home`) no longer match.
+    // This simulates a restored dump. The state records the server's system identifier and, in `home`, the OID of the state table.
+    // Neither matches after a restore.
     database.sql().run("UPDATE pgoutbox.relay SET system_identifier = '42', home = 1").await;
     // The rows of such a dump can have transaction IDs that this server has not assigned yet.
     DEFAULT_TABLE.insert(database.sql(), 1..=2).await;
@@ -184,7 +187,7 @@ async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     let sql = database.sql();
     DEFAULT_TABLE.insert(sql, 1..=1).await;
     relay.wait_printed(1).await;
-    // The relay has stored progress once its latest snapshot differs from the one with which it started.
+    // The relay has stored progress once its latest snapshot (`published_to`) differs from its initial one (`published_from`).
     let has_stored_progress = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay WHERE slot = current_database()";
     wait_until("the row to be known as published", async || {
         // This writes WAL, so that the relay has a new position to confirm.
@@ -195,6 +198,6 @@ async fn check_warns_about_rows_that_are_deleted_immediately(server: Server) {
     assert!(!is_warned().await, "it is still there");
 
     sql.run("DELETE FROM outbox").await;
-    // The stored snapshot may predate the event, so the warning may have to wait for the next one.
+    // The stored snapshot may predate the event. In that case, `check` warns only after the relay has stored its next snapshot.
     wait_until("the warning", async || is_warned().await.then_some(())).await;
 }

@@ -84,6 +84,7 @@ async fn each_setup_problem_has_its_own_error_and_no_slot_is_created(server: Ser
     check(&settings)
         .await
         .expect_finding_and_get_fix("error", &["belongs to the database", other.name()]);
+    // With another slot name, this counts as a second relay. The option keeps `init` from refusing because of the shared publication.
     let output = run_command(&settings, "init", &["--share-publication"]).await;
     assert!(!output.success && output.stderr.contains(other.name()), "{output:?}");
 

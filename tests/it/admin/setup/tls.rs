@@ -131,6 +131,7 @@ async fn a_server_without_tls_is_refused_unless_tls_is_only_preferred(server: Se
     for mode in ["require", "verify-full"] {
         let report =
             check(&settings_with_url(&database, "127.0.0.1", &format!("sslmode={mode}"))).await;
-        assert_connection_error(&report, &["does not support TLS"], "");
+        let any_fix = "";
+        assert_connection_error(&report, &["does not support TLS"], any_fix);
     }
 }

@@ -5,6 +5,10 @@
 //! `copies` are duplicates, `unknown` records have no row, and a key is `stale` if it ends with a duplicate of an old event.
 //! Events are `waiting` if the relay has not processed them, and `deleted` if the topic's retention may have removed them.
 //! `nonzero_counts` lists those of a report's deviations and legitimate absences that occurred, each with its count.
+//!
+//! `verify` returns whether the command succeeded, and its report. There, `records` counts the Kafka records that were read, and `events`
+//! the rows that were found in Kafka or are missing. Only a processed row can be missing, so the tests call
+//! `record_all_rows_as_processed`, which edits a stopped relay's stored progress. `Reader::read_count` waits for that many records.
 
 use std::time::{Duration, SystemTime};
 
@@ -53,6 +57,7 @@ impl Fixture {
 
     /// Simulates the loss of all existing events: the slot skips them, but their rows count as processed.
     async fn lose_all_events(&self) {
+        // The slot has the database's name.
         let name = self.database.name();
         let wal_end = "pg_current_wal_insert_lsn()";
         let advance = format!("SELECT pg_replication_slot_advance('{name}', {wal_end})");
@@ -128,6 +133,7 @@ async fn each_deviation_is_named_with_its_events(server: Server) {
 
     let (passed, report) = verify(settings, &[]);
     assert!(!passed);
+    // Two records have the resend header, and eight of the nine rows remain.
     assert_eq!((&report["resent"], &report["events"]), (&json!(2), &json!(8)), "{report:#}");
     for (kind, expected) in [
         ("missing", &["5"][..]),
@@ -140,6 +146,7 @@ async fn each_deviation_is_named_with_its_events(server: Server) {
     }
     assert_eq!(report["unknown"]["count"], 1, "{report:#}");
 
+    // Event 2 is the third record in the only partition, so it is in partition 0 at offset 2.
     let late = &report["out_of_order"]["examples"][0];
     let location = ["key", "topic", "partition", "offset"].map(|name| late[name].clone());
     assert_eq!(json!(location), json!(["a", fixture.topics.name("order"), 0, 2]));

@@ -3,7 +3,8 @@
 //! `verify` learns this from their receipts, and lists them under `elsewhere`. Each test relays ranges of numbered events
 //! under one configuration after another, and then verifies with the last one.
 //! The fixture `History` creates an outbox and the named topics. Its `route_to` returns settings that send every event to
-//! one of them, and its assertions return the output of `verify` as JSON and as text.
+//! one of them, and its assertions return the output of `verify` as JSON and as text. `write_and_relay` writes events of the
+//! aggregate type `order`, and runs a relay until it has stored their receipts.
 
 use rdkafka::admin::AdminOptions;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -41,6 +42,7 @@ async fn events_are_found_in_the_topic_that_their_receipts_name(server: Server) 
     let (report, text) = history.assert_verify_passes(&new).await;
     let topic = history.topics.name("old");
     assert_eq!(destinations(&report), json!([["found", topic, 3]]));
+    // `events` counts only the events 4 and 5 of the current topic, whereas the text's total includes the other three.
     assert_eq!(report["events"], 2);
     assert!(text.contains("ok: 5 events found in Kafka"), "{text}");
     assert!(text.contains(&format!("3 events found in topic `{topic}`")), "{text}");

@@ -1,5 +1,9 @@
 //! Tests a publication with an intentional row filter and column list. The rows that it filters out are not events, so
 //! streaming, `resend`, `verify`, `recover` and polling must all ignore them.
+//!
+//! `create_outbox` creates the table, with the columns listed below and `created_at`, and a publication. That publication and the slot have
+//! the database's name. `database.insert` takes an aggregate type, an aggregate ID and a number `N`, and writes an event of the type
+//! `happened` with the payload `{"n": N}`. A `Reader` keeps all records that it has read, so its counts are totals.
 
 use super::*;
 use crate::support::{Reader, Server, Topics, deduplicated_texts, kafka_brokers, wait_until};
@@ -24,7 +28,7 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     topics.create("order", 1, 1, &[]).await;
     let settings = Settings::new(&database, &topics);
 
-    // `init` does not alter the publication, and `check` describes it without an error.
+    // `init` does not alter the publication's number of columns or its row filter, and `check` describes both without an error.
     let published = "SELECT array_length(attnames, 1) || rowfilter FROM pg_publication_tables";
     let before = sql.value(published).await;
     Relay::init(&settings, &database.admin_url());
@@ -71,6 +75,7 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success() && stdout.contains("1 row is not known"), "{output:?}");
     let mut relay = Relay::streaming(&settings).await;
+    // The topic now has three streamed records, three resent ones, and event 7.
     reader.read_count(7);
     wait_until("the slot to be read", async || database.walsender().await.map(drop)).await;
     assert!(relay.terminate().await.success());

@@ -1,4 +1,4 @@
-//! The fixture for tests of `verify` on an outbox whose events were relayed under a series of configurations.
+//! Provides the fixture for tests of `verify` on an outbox whose events were relayed under a series of configurations.
 //!
 //! Events are identified by the number `n` in their payload, and topics by the suffix that follows the test's own prefix.
 
@@ -53,6 +53,7 @@ impl History {
     pub(super) async fn write_and_relay(&self, settings: &Settings, numbers: RangeInclusive<u32>) {
         let mut relay = Relay::streaming(settings).await;
         self.write("order", numbers).await;
+        // The relay confirms a position only after it has stored the receipts of the events before it.
         self.database.wait_confirmed(self.database.wal_end().await).await;
         assert!(relay.terminate().await.success());
     }
@@ -89,6 +90,7 @@ impl History {
         let (passed, report) = verify(settings, &[]);
         let text = verify_as_text(settings, &[]);
         assert!(passed && !text.contains("fix:"), "{text}");
+        // A record is `unknown` if no row matches it.
         assert_eq!(report["unknown"]["count"], 0, "{text}");
         (report, text)
     }

@@ -3,6 +3,9 @@
 //!
 //! These tests produce records in Debezium's formats themselves. The Debezium parity tests cover recordings of real ones.
 //! In a report, `with_row` and `without_row` count the sampled records whose outbox row does or does not exist.
+//!
+//! `database.insert` takes an aggregate type, an aggregate ID and a number `N`. It writes the payload `{"n": N}`, and `happened` in the
+//! column `type`. `Settings::new` has one route, to a topic per aggregate type, with the default headers `id` and `eventType`.
 
 use std::time::Duration;
 
@@ -121,6 +124,7 @@ fn differences(report: &Value) -> Vec<String> {
 async fn equal_records_pass_and_nothing_is_created(server: Server) {
     let fixture = Fixture::with_events(server, 3).await;
     let order = fixture.topics.name("order");
+    // The command fails while the topic is empty.
     let (passed, report) = verify_migration(&fixture.settings, &["--topic", &order]);
     assert!(!passed && report["with_row"] == 0, "{report:#}");
     let text = verify_as_text(&fixture.settings, &["--migration", "--topic", &order]);
@@ -251,6 +255,7 @@ async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
         let (passed, report) = verify_migration(&fixture.settings, arguments);
         (passed, report["with_row"].as_u64().unwrap())
     };
+    // The samples are, in turn: all events, 4 to 6, 5 and 6, 1 and 2 (because `--until` is exclusive), and only event 3.
     assert_eq!(passed_and_sample_size(&[]), (false, 6));
     assert_eq!(passed_and_sample_size(&["--sample", "3"]), (true, 3));
     assert_eq!(passed_and_sample_size(&["--since", "2026-01-02 00:05"]), (true, 2));
@@ -261,6 +266,7 @@ async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
     );
 }
 
+/// The command reads rows in pages of 4 MiB, so these twelve rows of 800 kB need several pages.
 async fn large_rows_are_all_compared(server: Server) {
     let fixture = Fixture::with_events(server, 12).await;
     let sql = fixture.database.sql();
@@ -282,6 +288,7 @@ async fn a_serial_id_alone_does_not_link_another_topic(server: Server) {
     let other = fixture.settings.clone().with("routes.0.topic", fixture.topics.name("other"));
     let (_, report) = verify_migration(&other, &[]);
     assert!(report["with_row"] == 0 && report["different"] == 0, "{report:#}");
+    // In the configured topic, however, the ID is enough to match a record with its row.
     let (_, report) = verify_migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), ["2 value routes[0].value -"]);
 }

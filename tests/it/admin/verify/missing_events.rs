@@ -5,6 +5,9 @@
 //! ranges of numbered events, and loses some: by recreating their topic, or with `lose_pending`, which advances the slot
 //! past them. The `assert_…` methods run `verify`, and return its report as JSON and as text. There, `elsewhere.found`
 //! counts the events that are in another topic than the current route's.
+//!
+//! `route_to` returns settings that send every event to one topic. `write` takes an aggregate type and only inserts the events, each with
+//! its own key. `write_and_relay` inserts events of the type `order`, and runs a relay until it has delivered everything that is pending.
 
 use serde_json::{Value, json};
 
@@ -45,7 +48,7 @@ async fn a_recreated_topic_has_lost_its_events(server: Server) {
     history.init(&settings);
     history.write_and_relay(&settings, 1..=3).await;
     history.recreate_topic("order").await;
-    // This event takes the offset of the first one.
+    // In the new topic, event 4 gets offset 0, which the receipt of event 1 also names. It must not be mistaken for event 1.
     history.write_and_relay(&settings, 4..=4).await;
 
     let (report, _) = history.assert_missing_count(&settings, 3).await;
@@ -86,7 +89,8 @@ async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
     assert_eq!(missing_causes(&report), json!({"uncertain_cluster": 3}));
     assert!(text.contains("cannot tell a loss from a change of cluster"), "{text}");
 
-    // Release 0.6.0 stored no cluster in its receipts. They still locate event 4, even after the route has changed.
+    // Release 0.6.0 stored no cluster in its receipts. Such a receipt is still enough to find event 4, even after the route has changed,
+    // so only events 1 to 3 are missing.
     history.write_and_relay(&settings, 4..=4).await;
     edit_receipts(&history, "old - 'cluster'").await;
     for settings in [settings, history.route_to("new")] {
@@ -139,6 +143,7 @@ async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
     history.write("order", 8..=11).await;
     history.lose_pending().await;
 
+    // Events 1 to 4 and 8 to 11 are lost. The three events between them are in the old topic, and must not be resent.
     let (report, text) = history.assert_missing_count(&new, 8).await;
     assert_eq!(missing_causes(&report), json!({"no_receipt": 8}));
 
@@ -154,8 +159,10 @@ async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
     assert!(text.contains("1 record from a replay with `pgoutbox resend`\n"), "{text}");
 }
 
+/// The advised `resend` lists at most 50 events by their IDs, so it must select these 60 by their aggregate type and time.
 async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     let history = History::new(server, &["order", "payment"]).await;
+    // The default route sends each aggregate type to its own topic.
     let settings = Settings::new(&history.database, &history.topics);
     history.init(&settings);
     // The 60 payments up to event 70 are lost with their topic. The orders between them and the later payment are not.

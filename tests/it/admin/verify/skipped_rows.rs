@@ -5,6 +5,7 @@
 //!
 //! The fixture `History` is an outbox with the given topics, on which `init` has not run. It writes events by their numbers.
 //! `lose_pending` moves the slot past the unread events. Its assertions return the report of `verify` as JSON and as text.
+//! `missing_causes` extracts from a report why events count as missing, with the number of events for each cause.
 
 use serde_json::json;
 use tokio::task::block_in_place;
@@ -19,7 +20,8 @@ on_postgres!(
     rewritten_rows_without_a_creation_time_are_reported_as_uncertain,
 );
 
-/// Rewrites the table, which gives every row a new `xmin`.
+/// Changes a `text` column's type to rewrite the table. Every row gets a new `xmin`, so only its `created_at` still shows that it predates
+/// `init`.
 const REWRITE: &str = "ALTER TABLE outbox ALTER type TYPE varchar(100)";
 
 fn init_and_skip(history: &History, settings: &Settings) {

@@ -2,6 +2,10 @@
 //!
 //! The helper `verify` returns whether the command succeeded, and its JSON report. `record_all_rows_as_processed` edits a
 //! stopped relay's stored progress, which the open transactions of other tests could otherwise hold back.
+//! `nonzero_counts` lists a report's deviations and legitimate absences, each with its count. A record is `unknown` if it has no row.
+//!
+//! `database.insert` takes an aggregate type, an aggregate ID and an event number. Strings such as `a21v` only become part of the names of
+//! databases and topics.
 
 use serde_json::json;
 
@@ -99,6 +103,7 @@ async fn quoted_tables_are_compared(server: Server) {
         id(3),
     ))
     .await;
+    // The three tables have 2, 3 and 2 events.
     Reader::new(&topics).read_count(7);
     assert!(relay.terminate().await.success());
     record_all_rows_as_processed(&database).await;
@@ -118,6 +123,7 @@ async fn quoted_tables_are_compared(server: Server) {
 }
 
 async fn polled_tables_are_compared(server: Server) {
+    // This creates the table `outbox`, its topic, and the settings of a relay that polls it by transaction ID.
     let outbox = PolledOutbox::create(server, "polledv").await;
     let PolledOutbox { database, topics, settings } = &outbox;
     // A second table is polled by its status column. It gets five events, and `outbox` gets three.
@@ -155,7 +161,7 @@ async fn polled_tables_are_compared(server: Server) {
         "{report:#}"
     );
 
-    // A row that is marked without having been sent is missing.
+    // The unsent rows have the IDs 6 to 10. If one of them is marked without having been sent, it is missing.
     database.sql().run("UPDATE marked SET status = 'done' WHERE id = 7").await;
     let (passed, report) = verify(&settings, &[]);
     assert!(!passed && report["missing"]["examples"][0]["id"] == "7", "{report:#}");
