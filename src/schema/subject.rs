@@ -65,7 +65,8 @@ struct SubjectState {
 }
 
 impl SubjectState {
-    /// Returns whether an event needs a refresh that has not been answered yet.
+    /// Returns whether an event needs a refresh that has not been answered yet. A subject without versions counts as requested
+    /// until its first answer, because no event can use it.
     fn is_refresh_requested(&self) -> bool {
         match self.checked_at {
             Some(checked_at) => {
@@ -86,7 +87,8 @@ pub struct Rejection {
 
 #[derive(Debug)]
 pub enum RejectionCause {
-    /// The event violates every version. This is the newest version's violation, unless one was inconclusive.
+    /// No version accepts the event. This is the newest version's violation, unless the validation against some version was
+    /// *inconclusive*, that is, reached its work limit. That result is then reported instead.
     Violation(Violation),
     /// The subject has no usable version, for this reason.
     NoVersion(Failure),
@@ -94,8 +96,9 @@ pub enum RejectionCause {
 
 /// Lets a rejected event request a refresh, and tells whether the event must wait for it.
 ///
-/// It holds copies of two fields of [`SubjectState`] from the moment when the versions were tried. With the current
-/// values, a refresh that has ended since would make the rejection final, although its versions were never tried.
+/// `checked_at` and `has_timed_out` are copied from [`SubjectState`] at the moment when the versions were tried, because a
+/// refresh may end just afterwards. Judged by the newer state, the rejection would look final, although the versions that this
+/// refresh has loaded were never tried on the event.
 #[derive(Clone, Debug)]
 pub struct ProvisionalVerdict {
     subject: Arc<Subject>,
@@ -104,8 +107,10 @@ pub struct ProvisionalVerdict {
 }
 
 impl ProvisionalVerdict {
-    /// Requests a refresh, unless the tried versions came from one that started after the event was read at `read_at`.
-    /// Returns whether the event must wait for the refresh.
+    /// Requests a refresh for the event, which was read at `read_at`, and returns whether the event must wait for it.
+    ///
+    /// If the last answered refresh started after `read_at`, the tried versions were already up to date for this event. Nothing
+    /// is requested then, and the rejection is final.
     pub fn request_refresh(&self, read_at: Instant) -> bool {
         if self.checked_at.is_some_and(|checked_at| checked_at > read_at) {
             return false;
@@ -201,6 +206,7 @@ impl Subject {
         };
 
         let may_change = self.follows_new_versions || state.versions.is_empty();
+        // A running refresh prevents another only while it shows signs of life: it has just started, or just had a response.
         let is_recent = |time: Instant| now < time + HEDGE_DELAY;
         let has_live_refresh = state.is_refreshing
             && (state.started_at.is_some_and(is_recent)
@@ -226,7 +232,8 @@ impl Subject {
 
     /// Records the result of the refresh that began at `started_at`. `added` holds the new versions, newest first.
     ///
-    /// Returns whether the result counts as an answer. It is ignored if a later refresh has already been answered.
+    /// Returns whether the result counts as an answer. If a later refresh has already been answered, the result is ignored, and
+    /// this returns false.
     pub(super) fn end_refresh(
         &self,
         started_at: Instant,
@@ -237,8 +244,9 @@ impl Subject {
             return false;
         }
 
-        let is_answer =
-            !added.as_ref().is_err_and(|failure| failure.class() == FailureClass::Transient);
+        let has_failed_transiently =
+            added.as_ref().is_err_and(|failure| failure.class() == FailureClass::Transient);
+        let is_answer = !has_failed_transiently;
         let has_later_refresh = state.started_at.is_some_and(|latest| latest > started_at);
         if !has_later_refresh {
             state.is_refreshing = false;

@@ -20,7 +20,7 @@ use super::version::{SchemaVersion, SchemaVersions};
 use super::{RecordPart, Violation};
 use crate::primitives::failure::Failure;
 
-/// How many subjects are kept besides the preloaded ones.
+/// How many subjects are kept besides the *preloaded* ones, which were fetched when the relay started.
 const MAX_ON_DEMAND_SUBJECTS: usize = 4000;
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ struct TopicSubjects {
 /// What has changed since the last call of [`Subjects::take_changes`].
 #[derive(Debug, Default)]
 pub struct SchemaChanges {
-    /// A refresh was answered or has timed out, so the events that wait for one should be routed again.
+    /// Whether the waiting events should be routed again, because a refresh has succeeded, failed permanently or timed out.
     pub should_retry_waiting: bool,
     /// The topics that have gained a version. `None` stands for all topics of the route.
     pub topics_with_new_versions: Vec<Option<String>>,
@@ -153,6 +153,7 @@ impl Subjects {
         added: Result<Vec<SchemaVersion>, Failure>,
     ) {
         let has_new_versions = added.as_ref().is_ok_and(|it| !it.is_empty());
+        // This is false after a transient failure, and if a later refresh has already superseded this result.
         let registry_has_answered = subject.end_refresh(started_at, added);
         let topic = match &self.kind {
             SubjectsKind::Single(_) => None,

@@ -1,8 +1,8 @@
 //! Defines one compiled version of a schema, and the order in which a registry subject's versions are tried on an
 //! event.
 //!
-//! The *primary version* is the one that was pinned or the latest when the subject was first loaded. It always stays
-//! first, so a new version never changes the encoding of an event that the primary version accepts.
+//! The *primary version* is the version that the configuration names, or else the latest one when the subject was first loaded.
+//! It always stays first, so a new version never changes the encoding of an event that the primary version accepts.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ pub struct SchemaVersion {
     pub prefix: Bytes,
     /// The values of the ID header and the encoding header, if the route sends the ID in record headers.
     pub headers: Option<[Bytes; 2]>,
-    /// Whether this is an earlier version that was loaded only because the latest one can read its data.
+    /// Whether this version is older than the primary version. Such a version is loaded for events that still have an old format,
+    /// but only if consumers can read its data with the latest version.
     pub is_fallback: bool,
 }
 
@@ -73,7 +74,8 @@ pub(super) fn merge_versions(known: &[SchemaVersion], added: Vec<SchemaVersion>)
     primary.into_iter().chain(added).chain(others).take(1 + MAX_OTHER_VERSIONS).collect()
 }
 
-/// Returns the index of the newest version. That is the primary version, unless a newer one was added right after it.
+/// Returns the index of the newest version. The versions after the primary one are sorted newest first, so only the first two
+/// entries are candidates. The second is newer than the primary version unless it is a fallback.
 pub(super) fn newest_index(versions: &[SchemaVersion]) -> usize {
     match versions.get(1) {
         Some(second) if !second.is_fallback => 1,

@@ -41,10 +41,10 @@ pub struct Alerts {
 }
 
 impl Alerts {
-    /// Spawns the tasks for the rules and receivers of `config` on the current runtime.
+    /// Spawns the tasks for the rules and receivers of `config` on the current runtime. `status` gives access to the relay's
+    /// current status and its metrics.
     ///
     /// After a reload, `previous` holds the alerts of the previous configuration. Those that are firing continue, or
-    /// `status` gives access to the relay's current status, its metrics and its journal.
     /// are resolved if their rule was removed.
     pub fn start(config: &Config, status: Status, previous: Option<&Self>) -> Self {
         let metrics = Arc::clone(&status.metrics);
@@ -90,11 +90,14 @@ async fn run_evaluation_loop(
     loop {
         ticks.tick().await;
         let now = Moment::now();
+        // The gauge is 1 while this instance holds the slot.
         let is_active = metrics.active.get() == 1;
         let readings = Readings {
+            // Retention counts the outbox tables that lack tomorrow's partition, and publishes that only as a metric.
             missing_partitions: metrics.cleaning.missing_partitions.get(),
             ..history.take_readings(
                 status.relay(),
+                // This is the latest sample of the slot and the database.
                 status.monitor_report(),
                 is_active,
                 metrics.failures(),
@@ -104,6 +107,7 @@ async fn run_evaluation_loop(
         // This reading is computed for the rules, but is also exported as a metric.
         metrics.seconds_since_confirm.set(readings.seconds_since_confirm);
 
+        // A rule returns its alert only if that has just fired or been resolved.
         let changed: Vec<Alert> =
             rules.iter_mut().filter_map(|rule| rule.evaluate(&readings, now)).collect();
         for alert in &changed {

@@ -71,6 +71,7 @@ impl AnyBackend {
         metrics: Arc<Metrics>,
         status: Receiver<RelayStatus>,
     ) -> Box<dyn Any> {
+        // The jobs follow the relay's status, so that a standby instance leaves their work to the active one.
         let relay_status = status.clone();
         let is_standby = move || matches!(relay_status.borrow().state, State::Standby { .. });
         match self {
@@ -92,6 +93,7 @@ impl AnyBackend {
 impl Backend for AnyBackend {
     type Source = AnySource;
 
+    /// Returns the name under which the source stores its position, such as the slot's name.
     fn cursor_name(&self) -> Option<String> {
         either!(self, backend => backend.cursor_name())
     }
@@ -100,6 +102,7 @@ impl Backend for AnyBackend {
         either!(self, backend => Box::pin(backend.preflight(config)).await)
     }
 
+    /// Returns whether the source retains more WAL than its WAL budget allows during an outage.
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
         either!(self, backend => Box::pin(backend.is_over_budget(config)).await)
     }

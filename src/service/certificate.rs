@@ -34,6 +34,7 @@ impl ServerCertificate {
     /// Reads the files again, and returns an acceptor with the newest valid certificate.
     pub(super) async fn acceptor(self: Arc<Self>) -> TlsAcceptor {
         let this = Arc::clone(&self);
+        // `reread` updates `last_valid`. If its task fails, the previous certificate is still there, so the error is ignored.
         drop(spawn_blocking(move || this.reread()).await);
         Arc::clone(&self.last_valid.lock()).into()
     }

@@ -87,7 +87,7 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 /// The state that all request handlers share.
 #[derive(Debug)]
 struct EndpointState {
-    /// The status of the current relay. A reload replaces it.
+    /// The handle through which the current relay's state, metrics and configuration are read. A reload replaces it.
     status: watch::Receiver<Status>,
     /// Earlier statuses, from which the web UI's rates are computed.
     samples: Mutex<StatusSamples>,
@@ -288,7 +288,8 @@ fn ok_or_internal_error(
 }
 
 /// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a line of its own.
-/// The current problems follow. A ready relay lists them only if `is_verbose`, because probes may compare the whole body.
+/// The current problems follow. A ready relay lists them only if `is_verbose`, because a health probe may expect the body to be
+/// exactly `streaming`.
 fn readiness(status: &StatusSnapshot, is_verbose: bool) -> Response<Full<Bytes>> {
     let relay = &status.relay;
     let state = &relay.state;

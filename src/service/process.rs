@@ -39,6 +39,7 @@ const RELOAD_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The parts of the process that report on the relay, and continue across reloads.
 pub struct Service {
+    /// The task that periodically samples the lag of the source.
     monitor: Monitor,
     alerts: Alerts,
     server: Option<HttpServer>,
@@ -90,7 +91,8 @@ impl Service {
             ))
             .await?;
             let Some(PreparedRelay { relay: next, listener, certificate }) = successor else {
-                // Spans are flushed only at the exit. At a reload, a hanging collector would delay the next relay.
+                // The process is exiting, so wait until the remaining OpenTelemetry spans are sent. A reload does not wait for
+                // them, because a hanging collector would delay the next relay.
                 if let Some(export) = export {
                     export.wait_for_flush().await;
                 }
@@ -137,7 +139,7 @@ impl Service {
 }
 
 /// Starts the export of the relay's OpenTelemetry spans, or returns `None` if it is not configured or cannot start.
-/// Platforms inject `OTEL_*` variables, so an unusable one must not stop the relay.
+/// A failure is only a warning, because a hosting platform may set unusable `OTEL_*` variables without the user's knowledge.
 fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
     let (queue, export) = match SpanExport::start(&relay.config, &relay.metrics.spans) {
         Ok(Some(started)) => started,
@@ -160,11 +162,13 @@ fn start_reporting(
     certificate: Option<Arc<ServerCertificate>>,
     previous_alerts: Option<&Alerts>,
 ) -> (Status, Alerts) {
+    // Some warnings depend on the outbox tables' columns. No table has been read at this point, so the list is empty.
     let known_columns = [];
     for finding in validate::warnings(&relay.config, &known_columns) {
         warn!(fix = finding.fix, "{}: {}", finding.subject, finding.message);
     }
 
+    // The journal is the in-memory history of recent events and activity that the web UI shows.
     relay.journal.allow_payloads(relay.config.http_shows_payloads);
     let status = Status {
         config: Arc::new(relay.config.clone()),
@@ -208,7 +212,8 @@ async fn run_until_stop_or_reload(
     let journal = relay.journal.clone();
     // `skip` has the event IDs of `run --skip`, which also apply to the next relay.
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
-    let _tasks = relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
+    let _background_jobs =
+        relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
     let start_reload =
         || tokio::spawn(prepare_reload(config.clone(), current_address, options.clone()));
 
@@ -238,6 +243,7 @@ async fn run_until_stop_or_reload(
                 }
             },
             () = wait_for_file_change(&config.watched_files, file_check_delay), if may_reload && !config.watched_files.is_empty() => {
+                // The longer delay takes effect only if this reload fails, since a successful one ends the loop.
                 file_check_delay = RELOAD_RETRY_INTERVAL;
                 pending_reload = Some(start_reload());
             }
@@ -277,6 +283,7 @@ async fn prepare_reload(
     let name = &running.name;
     let file = running.file.clone().unwrap_or_default();
     info!(file = %file.display(), "reloading the configuration");
+    // The command line's `--shard` still applies. A file with several shards is refused unless one of them is selected.
     let config = Config::load(&file, running.shard_flag)?;
     config.require_shard_index()?;
     if config.name != *name {
@@ -296,7 +303,8 @@ async fn prepare_reload(
         }
         _ => None,
     };
-    // Start the sinks now if there are several, so that a healthy one will not wait for an unreachable one.
+    // If there are several sinks, this starts them while the current relay still delivers. Starting an unreachable sink takes time,
+    // during which the healthy sinks would otherwise get no events.
     next.connect_early().await?;
     Ok(PreparedRelay { relay: next, listener, certificate })
 }

@@ -7,7 +7,8 @@ use tracing::{info, warn};
 
 use crate::primitives::failure::Failure;
 
-/// The capacity of the request channel. Further reload requests are dropped, because they would add nothing.
+/// The capacity of the request channel. While it is full, reload requests are dropped, because a queued reload will read
+/// the same file.
 const MAX_QUEUED_REQUESTS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,8 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// polls less frequent.
 const LOAD_TIME_MULTIPLIER: u32 = 4;
 
-/// Returns when the registry has a version that is missing from `loaded`, which the relay sets at its start. It polls
-/// while the relay is a standby, and once more after a takeover. If no route depends on new versions, it never returns.
+/// Waits until the registry has a version that is missing from `loaded`, the schemas that the relay loads at its start.
+/// If no route depends on new versions, it never returns.
+///
+/// It polls while the relay is a standby, and once more after a takeover, to catch a version that was registered just before.
 pub(super) async fn wait_until_outdated(
     config: &Config,
     status: &Receiver<RelayStatus>,
@@ -31,6 +33,7 @@ pub(super) async fn wait_until_outdated(
     }
 
     let is_standby = || matches!(status.borrow().state, State::Standby { .. });
+    // This says whether the relay has been a standby since the last poll.
     let mut was_standby = false;
     let mut load_time = Duration::ZERO;
     loop {
@@ -47,6 +50,7 @@ pub(super) async fn wait_until_outdated(
             continue;
         }
 
+        // Loading stores the schemas in the routes, so it gets a copy. For a standby, it fetches only the latest versions.
         let mut routes = config.routes.clone();
         match Box::pin(registry::load(&mut routes, registry::LoadPurpose::Standby)).await {
             Ok(latest) => {

@@ -65,6 +65,7 @@ pub struct Status {
     pub requests: RequestSender,
     /// The relay's recent history, which the web UI shows.
     pub journal: Journal,
+    /// Derives the current problems, such as an unreachable sink, from a snapshot, and remembers when each began.
     pub problems: ProblemTracker,
     /// The endpoint's TLS certificate, or `None` for plain HTTP.
     pub certificate: Option<Arc<ServerCertificate>>,
@@ -101,7 +102,8 @@ impl Status {
     }
 
     fn metrics_at(&self, now: Timestamp) -> Result<String, prometheus::Error> {
-        // The remaining readings need a comparison with earlier samples. Only alerts use them, so they keep their defaults.
+        // `Readings` is the input of both the gauges and the alert rules. Its other fields, such as the time since the last
+        // delivery, are used only by the rules, so they keep their defaults here.
         let readings = Readings {
             relay: self.relay(),
             monitor: self.monitor_report(),
@@ -268,6 +270,7 @@ pub fn metrics_at_start() -> String {
 /// Returns the bytes of WAL past the confirmed position. It uses the newer of two views of the server: usually the relay's
 /// while that streams, and otherwise the monitor's. Returns `None` without a slot, or while neither can reach the server.
 pub(crate) fn confirmed_lag(relay: &RelayStatus, monitor: &SlotReport) -> Option<u64> {
+    // A relay that has lost its connection is `Starting` again. If the monitor's queries fail too, both views are outdated.
     let is_server_unavailable =
         monitor.lag.failure.is_some() && matches!(relay.state, State::Starting { .. });
     if is_server_unavailable {
@@ -283,6 +286,7 @@ pub(crate) fn confirmed_lag(relay: &RelayStatus, monitor: &SlotReport) -> Option
             // The relay may have confirmed more since the sample.
             Some(lag.min(monitor.wal_position.bytes_since(relay.confirmed.lsn())))
         }
+        // A received position of zero means that the relay has not heard from the server yet.
         None if is_slot_missing || relay.received.lsn() == Lsn::ZERO => None,
         _ => Some(relay.confirmed_lag_bytes()),
     }
@@ -301,6 +305,7 @@ mod tests {
     use crate::relay::report::state::{BlockedDestination, SinkStatus, State};
     use crate::report::lag::LagReport;
 
+    /// Returns a relay that is 500 bytes of WAL behind, and whose oldest unsettled event was committed 10 s after the epoch.
     fn blocked_relay() -> RelayStatus {
         RelayStatus {
             state: State::Blocked { reason: "topic `a` has no leader".to_owned() },
@@ -331,6 +336,7 @@ mod tests {
     #[tokio::test]
     async fn gauges_reflect_the_current_status() {
         let (sender, status) = status(blocked_relay());
+        // At 12.5 s after the epoch, the oldest event is 2.5 s old.
         let text = status.metrics_at(Timestamp::from_micros(12_500_000)).unwrap();
         for line in [
             r#"pgoutbox_state{state="blocked",relay="orders"} 1"#,
@@ -348,11 +354,13 @@ mod tests {
         sender.send_replace(RelayStatus { state: State::Streaming, ..RelayStatus::default() });
         let text = status.metrics().unwrap();
         assert!(text.contains(r#"pgoutbox_state{state="blocked",relay="orders"} 0"#), "{text}");
+        // Without an unsettled event, the age of the oldest one is reported as 0.
         assert!(text.contains(r#"seconds{relay="orders"} 0"#), "{text}");
     }
 
     #[tokio::test]
     async fn the_confirmed_lag_comes_from_the_newer_view_of_the_server() {
+        // This builds a sample with the server's WAL position and the slot's lag behind it, in bytes.
         let monitor = |position, lag| SlotReport {
             wal_position: Lsn::new(position),
             slot: Some(SlotStatistics {

@@ -71,6 +71,8 @@ impl Json for MeteredJson {
     type PreparedKey = String;
     type StringBuffer = ();
 
+    // The payload is an ordinary `serde_json` value. So it keeps the validator's tuning of member lookups for that type, and
+    // cannot contain itself.
     const KEYS_PER_LOOKUP: usize = SerdeJson::KEYS_PER_LOOKUP;
     const ACYCLIC: bool = true;
 
@@ -78,6 +80,7 @@ impl Json for MeteredJson {
         key.to_owned()
     }
 
+    /// Presents a member's name as a JSON string, for the keyword `propertyNames`. The trait passes no budget here.
     fn with_string_node<T>(
         (): &mut (),
         string: &str,
@@ -166,6 +169,7 @@ impl<'a> Array<'a, MeteredJson> for Metered<'a, &'a [Value]> {
         self.with_same_budget(self.inner.iter())
     }
 
+    /// Checks the keyword `uniqueItems`, at the cost of one step per item.
     fn is_unique(&self) -> bool {
         self.spend(Array::len(self)) && self.inner.is_unique()
     }

@@ -2,7 +2,7 @@
 //!
 //! Most patterns run on a linear-time regex engine. One with lookaround or backreferences needs backtracking, which is
 //! charged to the validation's budget of *steps*. If that budget is exceeded, the caller discards the result and
-//! reports the validation as inconclusive.
+//! reports the validation as inconclusive. A [`MeteredValue`] is a JSON value together with that budget.
 
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Keyword, PatternOptions, PatternSyntax, ValidationError, Validator};
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::metered::{MeteredJson, MeteredValue};
 
-/// The backtrack limits of successive attempts at one match. Each attempt is charged for its whole limit, so the small
-/// limits come first, and a match that reaches one is repeated with the next.
+/// The backtrack limits of successive attempts to match a string. The engine does not report how often it has backtracked, so
+/// each attempt is charged for its whole limit. To keep easy matches cheap, a higher limit is tried only if the lower was reached.
 const BACKTRACK_LIMITS: [usize; 4] = [100, 1000, 10_000, 100_000];
 /// How many scanned bytes cost one step. Each backtrack is assumed to scan the whole text.
 pub(super) const BYTES_PER_STEP: usize = 16;
@@ -22,8 +22,11 @@ struct Pattern {
     matchers: Vec<(Option<usize>, Validator)>,
 }
 
-/// Compiles a pattern with the first engine that accepts it: the linear one with JSON Schema's ECMA-262 syntax, the
-/// backtracking one, or the linear one with its native syntax.
+/// Compiles a pattern in the first of these ways that succeeds:
+///
+/// 1. With the linear engine, reading it as ECMA-262 syntax, which JSON Schema specifies.
+/// 2. With the backtracking engine.
+/// 3. With the linear engine, reading it in the syntax of the crate `regex`.
 pub(super) fn compile(
     pattern: &Value,
 ) -> Result<Box<dyn for<'i> Keyword<'i, MeteredJson>>, ValidationError<'static>> {

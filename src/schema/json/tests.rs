@@ -67,9 +67,12 @@ fn a_deep_recursive_union_is_validated_even_if_finding_the_error_path_takes_too_
             (0..depth).fold(json!({"op": innermost_op}), |inner, _| json!({"arg": inner, "op": 2}));
         validate_against(json!({"oneOf": [branch(0), branch(1), branch(2)]}), payload)
     };
-    validate_nested(60, 0).unwrap();
+    let valid_op = 0;
+    let invalid_op = 3;
+    validate_nested(/* depth */ 60, valid_op).unwrap();
+    // The search for the error's path visits all three branches at each level, so at depth 60 it runs out of steps.
     for (depth, reason) in [(1, "`$` fails `oneOf` of `a#`"), (60, "too many steps to find")] {
-        let error = validate_nested(depth, 3).unwrap_err();
+        let error = validate_nested(depth, invalid_op).unwrap_err();
         assert!(!error.is_inconclusive && error.to_string().contains(reason), "{error}");
     }
 }
@@ -111,15 +114,16 @@ fn backtracking_is_limited_per_string_and_per_payload() {
 #[test]
 fn formats_apply_in_every_draft_unless_they_are_off() {
     let mut texts = SchemaTexts::default();
+    // Draft 7 predates the format `uuid`. The payload "?" is neither a UUID nor Base64, but `contentEncoding` is never checked.
     let schema = r#"{"$schema": "http://json-schema.org/draft-07/schema#", "format": "uuid", "contentEncoding": "base64"}"#;
     texts.add("Event Schemas/é.json", schema).unwrap();
     let verdict =
         |checks_formats| JsonSchema::compile(&texts, checks_formats).unwrap().validate(br#""?""#);
     assert_eq!(
-        verdict(true).unwrap_err().to_string(),
+        verdict(/* checks_formats */ true).unwrap_err().to_string(),
         "`$` fails `format` of `Event Schemas/é.json#`"
     );
-    verdict(false).unwrap();
+    verdict(/* checks_formats */ false).unwrap();
     validate_against(json!({"format": "uri-template"}), json!("/orders{/id}{?page,size}")).unwrap();
 }
 
@@ -155,6 +159,7 @@ fn multiple_of_uses_decimal_arithmetic() {
 
 #[test]
 fn formats_accept_what_common_libraries_write() {
+    // The valid duration omits its zero months and minutes, and the valid host name ends with a dot.
     for (format, valid, invalid) in
         [("duration", "P1Y2DT1H2S", "PT1HS"), ("hostname", "example.com.", "example.com..")]
     {
@@ -178,6 +183,7 @@ fn a_pattern_may_repeat_a_large_class() {
 fn nesting_and_size_are_limited() {
     let schema = compile(&[("a", r##"{"items": {"$ref": "#"}}"##)]).unwrap();
     let nested = |depth| schema.validate(("[".repeat(depth) + &"]".repeat(depth)).as_bytes());
+    // A payload may have 64 levels, and a schema 1 MiB of text.
     nested(64).unwrap();
     for depth in [65, 100_000] {
         assert!(nested(depth).unwrap_err().to_string().contains("64 levels"));

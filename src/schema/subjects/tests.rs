@@ -55,6 +55,7 @@ fn clock() -> impl Fn(u64) -> Instant {
 fn the_initial_version_is_tried_first_and_then_the_five_newest() {
     let fallback = SchemaVersion { is_fallback: true, ..version(2) };
     let subjects = Subjects::single("s", [version(10), fallback].into(), FOLLOWS_NEW_VERSIONS);
+    // No version accepts the event 1000. The message cites the schema by its name, as in `v10#`.
     let reason = || match select(&subjects, ANY_TOPIC, 1000).unwrap_err().cause {
         RejectionCause::Violation(it) => it.to_string(),
         RejectionCause::NoVersion(_) => panic!("it has versions"),
@@ -62,7 +63,8 @@ fn the_initial_version_is_tried_first_and_then_the_five_newest() {
 
     // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which is counted.
     assert!(reason().contains("v10#"));
-    assert_eq!((select(&subjects, ANY_TOPIC, 3).unwrap(), subjects.take_fallback_count()), (2, 1));
+    assert_eq!(select(&subjects, ANY_TOPIC, 3).unwrap(), 2);
+    assert_eq!(subjects.take_fallback_count(), 1);
 
     // Six new versions displace the fallback. Version 10 still takes the event 20, and the newest one takes 21.
     for id in 11..=16 {
@@ -85,7 +87,8 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     assert!(!is_due(29_000) && is_due(30_000));
     assert!(must_wait(&subjects, at(10)) && is_due(10));
 
-    // A permanent failure counts as an answer. It ends the wait, unless the event was tried before it arrived.
+    // A refresh that fails permanently ends the wait, like a successful one. But a verdict from before its end still makes the
+    // event wait (`request_refresh` returns true), because the event must be tried again with whatever the refresh has found.
     subject.begin_refresh(at(20));
     let verdict_before_answer =
         select(&subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err().provisional.unwrap();
@@ -97,7 +100,7 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     );
     assert!(!must_wait(&subjects, at(10)) && !is_due(2000));
 
-    // An event that was read after that refresh began needs another one, which is due 1 s after it.
+    // An event that was read after that refresh began needs another refresh. That is due 1 s after the previous start, at 1020 ms.
     assert!(must_wait(&subjects, at(30)) && !is_due(1019) && is_due(1020));
     assert_eq!(select(&subjects, ANY_TOPIC, 1).unwrap(), 1);
 
@@ -149,6 +152,7 @@ fn each_response_restarts_the_timeout() {
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
     subject.begin_refresh(at(0));
+    // A refresh consists of several requests. The registry responds to one of them, but the refresh does not end.
     subject.on_progress(at(4000));
     // The timeout of 5 s now counts from the response at 4 s.
     let waits = [8999, 9000].map(|millis| {

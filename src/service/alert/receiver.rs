@@ -89,9 +89,9 @@ pub(super) async fn run_delivery_loop(
 /// Returns the alerts that have fired or were resolved since the states in `sent`, and all firing alerts if
 /// `is_repeat_due` is set.
 ///
-/// Alertmanager also gets an alert whose fix has changed. When an inhibition ends, it notifies with the last text that
-/// it received, which would otherwise describe an outage that is over. A webhook gets no such update, because it may
-/// notify somebody of each request.
+/// Alertmanager also gets an alert whose fix has changed. It can mute one alert while another fires, such as a lag during a
+/// broker's outage. Afterwards, it notifies with the last text that it received, which without the update would still ask for
+/// the broker's repair. A webhook gets no such update, because each request to it may notify a person.
 fn due_alerts<'a>(
     latest: &'a LatestAlerts,
     sent: &LatestAlerts,
@@ -130,6 +130,7 @@ pub(super) async fn send(
             let body = alertmanager_body(config, alerts, now);
             (url.expose(), "/api/v2/alerts", body)
         }
+        // A webhook's URL is complete, so no path is appended. URLs are stored as secrets, hence `expose`.
         ReceiverKind::Webhook => (url.expose(), "", webhook_body(config, alerts, now)),
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
@@ -203,8 +204,8 @@ mod tests {
     use super::*;
     use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
-    // `config()` names the relay `orders`. A `firing_alert` starts 1 µs after the epoch, and has the value 11 and the
-    // summary `eleven`.
+    // `config()` names the relay `orders`, and has the default HTTP address 127.0.0.1:7432. A `firing_alert` is a warning on the
+    // metric `window_events`. It starts 1 µs after the epoch, and has the value 11, the summary `eleven` and only the label `alertname`.
 
     // These are the values of `is_repeat_due`.
     const REPEAT: bool = true;

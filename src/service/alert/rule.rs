@@ -53,7 +53,8 @@ pub(super) struct RuleState {
     /// Since when the metric has called for the next transition: past `threshold` for a pending rule, or back at
     /// `clear_threshold` for a firing one.
     transition_pending_since: Option<Moment>,
-    /// The alert began before the last reload.
+    /// Whether the alert began before the last reload. A reload resets the delivery metrics, so their first healthy values do not
+    /// show that this alert's fault is gone.
     predates_reload: bool,
     /// The alert while it fires.
     pub(super) alert: Option<Alert>,
@@ -156,8 +157,8 @@ impl RuleState {
             self.alert = Some(self.build_alert(value, readings, starts_at));
         }
 
-        // A relay that is starting or stopping can look healthy although the fault persists. Such a provisional reading
-        // must not resolve an alert.
+        // A relay that is starting or stopping can look healthy although the fault persists. `is_provisional` detects such a
+        // reading, which is treated as unknown, so that it cannot resolve an alert.
         let is_firing = firing_since.is_some();
         let is_unknown = self.value.is_none()
             || (is_firing && readings.is_provisional(metric, self.predates_reload));
@@ -194,10 +195,10 @@ impl RuleState {
         let relay = labels.get("relay").map_or("", String::as_str);
         let colon = if cause.is_empty() { "" } else { ": " };
 
-        let rule = format!("{} {}", metric.name(), self.rule_in_words());
+        let rule_text = format!("{} {}", metric.name(), self.rule_in_words());
         let mut annotations = BTreeMap::from([
             ("summary", format!("{summary} (relay `{relay}`)")),
-            ("description", format!("{headline}{colon}{cause} (rule: {rule})")),
+            ("description", format!("{headline}{colon}{cause} (rule: {rule_text})")),
         ]);
         self.condition = Some(headline);
         if let Some(fix) = fix {
@@ -246,6 +247,7 @@ impl RuleState {
             severity: severity.name().into(),
             metric: metric.name().into(),
             rule: self.rule_in_words(),
+            // An infinite value means that no limit is being approached, so there is nothing to show.
             value: self
                 .value
                 .filter(|value| value.is_finite())

@@ -46,8 +46,9 @@ impl CheckRunner {
             let outcome = timeout(CHECK_TIMEOUT, run_all(&config))
                 .await
                 .unwrap_or_else(|_| Err(Failure::transient("the check timed out after 60 s")));
-            let findings =
-                outcome.unwrap_or_else(|failure| vec![Finding::from_failure("check", &failure)]);
+            let findings = outcome.unwrap_or_else(|failure| {
+                vec![Finding::from_failure(/* subject */ "check", &failure)]
+            });
             let at = Some(Timestamp::now());
             *report.lock() = CheckReport { is_running: false, at, findings };
         });

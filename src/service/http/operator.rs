@@ -83,7 +83,7 @@ pub(super) async fn respond(
                 .checks
                 .start(status.config)
                 .map_err(|failure| (status_code_for(&failure), failure))?;
-            // The response has no results, because the web UI polls for the findings.
+            // Both paths share one response type. For a check it is empty, because the web UI polls for the findings.
             return Ok(ParkedAnswer::default());
         }
 
@@ -156,6 +156,7 @@ pub(super) fn require_token(headers: &HeaderMap, token: &Secret) -> Result<(), R
 
 /// Whether the headers that a browser adds show that a page of another origin sent the request.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
+    // `none` means that the user made the request directly, and not a page. Clients other than browsers omit the header.
     let site = header_value(headers, "sec-fetch-site").unwrap_or("none");
     if !["same-origin", "none"].contains(&site) {
         return true;
@@ -199,6 +200,7 @@ fn standby_failure(holder: &str) -> Failure {
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }
 
+/// Returns 400 for invalid input, 503 if a retry may succeed, and 409 for the classes of failure that a retry cannot resolve.
 pub(super) fn status_code_for(failure: &Failure) -> StatusCode {
     match failure.class() {
         FailureClass::Configuration => StatusCode::BAD_REQUEST,
@@ -254,6 +256,8 @@ mod tests {
         assert_eq!(found, code);
     }
 
+    /// The relay has no `http.token`.
+    const NO_TOKEN: Option<&str> = None;
     const JSON_TYPE: (&str, &str) = ("content-type", "application/json; charset=utf-8");
     const LOCALHOST_HEADER: (&str, &str) = ("host", "localhost:7432");
 
@@ -269,13 +273,13 @@ mod tests {
             assert!(!addresses.is_local_host(other), "{other}");
         }
 
-        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "127.0.0.1", None, 200);
-        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "::ffff:127.0.0.1", None, 200);
-        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "10.0.0.7", None, 403);
-        assert_status(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.5", None, 200);
-        assert_status(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.7", None, 403);
-        assert_status(&[("host", "evil.example:7432"), JSON_TYPE], "127.0.0.1", None, 403);
-        assert_status(&[JSON_TYPE], "127.0.0.1", None, 403);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "127.0.0.1", NO_TOKEN, 200);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "::ffff:127.0.0.1", NO_TOKEN, 200);
+        assert_status(&[LOCALHOST_HEADER, JSON_TYPE], "10.0.0.7", NO_TOKEN, 403);
+        assert_status(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.5", NO_TOKEN, 200);
+        assert_status(&[("host", "10.0.0.5:7432"), JSON_TYPE], "10.0.0.7", NO_TOKEN, 403);
+        assert_status(&[("host", "evil.example:7432"), JSON_TYPE], "127.0.0.1", NO_TOKEN, 403);
+        assert_status(&[JSON_TYPE], "127.0.0.1", NO_TOKEN, 403);
     }
 
     #[test]
@@ -292,7 +296,12 @@ mod tests {
 
     #[test]
     fn a_content_type_other_than_json_is_refused() {
-        assert_status(&[LOCALHOST_HEADER], "127.0.0.1", None, 415);
-        assert_status(&[LOCALHOST_HEADER, ("content-type", "text/plain")], "127.0.0.1", None, 415);
+        assert_status(&[LOCALHOST_HEADER], "127.0.0.1", NO_TOKEN, 415);
+        assert_status(
+            &[LOCALHOST_HEADER, ("content-type", "text/plain")],
+            "127.0.0.1",
+            NO_TOKEN,
+            415,
+        );
     }
 }

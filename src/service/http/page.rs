@@ -43,6 +43,7 @@ struct PageData {
     now: Timestamp,
     /// The sequence number of the newest journal entry. The web UI sends it back as `?after=`, to get only newer ones.
     last: u64,
+    /// The relay's condition in one sentence, for the top of the page.
     headline: Headline,
     problems: Vec<Problem>,
     /// The alerts that are firing.
@@ -76,7 +77,7 @@ struct PageData {
     hour: Option<Vec<HourPoint>>,
 }
 
-/// Describes one obstacle, with the values by which the web UI selects its events in a request.
+/// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events to retry or skip.
 #[derive(Serialize)]
 struct ParkedCause {
     text: String,
@@ -185,6 +186,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         gaps: gaps.top(MAX_LISTED_GAPS).collect(),
         more_gaps: gaps.describe_omitted(MAX_LISTED_GAPS),
         parked: parked.obstacles.iter().take(MAX_LISTED_CAUSES).map(to_parked_cause).collect(),
+        // `more_obstacles` counts those that the relay has already left out of its status.
         more_parked: parked.obstacles.len().saturating_sub(MAX_LISTED_CAUSES) as u64
             + parked.more_obstacles,
         events: journal.events_after(after),
@@ -216,12 +218,13 @@ const MAX_LISTED_CAUSES: usize = 20;
 fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traffic> {
     for row in &mut rows {
         for obstacle in obstacles.iter().filter(|it| it.sink == row.sink) {
-            if row
+            let row_includes_destination = row
                 .destination
                 .as_ref()
-                .is_none_or(|destination| *destination == obstacle.destination)
-            {
+                .is_none_or(|destination| *destination == obstacle.destination);
+            if row_includes_destination {
                 row.waiting += obstacle.events;
+                // `oldest` is since when the row's longest-waiting event has waited.
                 row.oldest =
                     Some(row.oldest.map_or(obstacle.since, |oldest| oldest.min(obstacle.since)));
             }

@@ -34,6 +34,7 @@ async fn read_parked_events(
 ) -> Result<Vec<ParkedRow>, RequestError> {
     // This requires the HTTP token if one is configured, and otherwise checks the `Host` header.
     page::authorize(&request.headers, endpoint)?;
+    // This handle to the running relay has its configuration and its channel for requests.
     let status = endpoint.status.borrow().clone();
 
     let read = Box::pin(async {
@@ -43,8 +44,8 @@ async fn read_parked_events(
         })?;
         // Lookups run one at a time, because each opens a database connection.
         let _guard = endpoint.lookup_lock.lock().await;
-        // The relay is asked to store what it has only in memory. It gets a quarter of the time limit for that, and the
-        // parking table is read even if it does not answer.
+        // The event may still be held in memory, so `ParkedTable::open` first awaits this request, which makes the relay store such
+        // events. The relay gets a quarter of the time limit. The parking table is read even if the request fails.
         let refresh = async {
             drop(
                 timeout(LOOKUP_TIMEOUT / 4, status.requests.send_request(ParkedRequest::Refresh))

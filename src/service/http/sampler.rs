@@ -59,13 +59,14 @@ impl Totals {
         }
 
         let latencies = self.latencies.since(&previous.latencies);
+        // `monitor` is the latest report of the task that queries the database for the slot's statistics.
         let slot = snapshot.monitor.slot.as_ref();
         Some(HourPoint {
             at,
             seconds: at.seconds_since(previous.at),
             // A counter that has decreased was reset by a reload, so its whole value is new.
             delivered: self.delivered.checked_sub(previous.delivered).unwrap_or(self.delivered),
-            // The next three values are bytes of WAL.
+            // These are the bytes of WAL that the slot retains, that the relay has not confirmed, and that it has not read yet.
             kept: slot.and_then(|slot| slot.retained_wal_bytes),
             unconfirmed: confirmed_lag(&snapshot.relay, &snapshot.monitor),
             unread: snapshot.monitor.unread_wal_bytes,

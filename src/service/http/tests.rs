@@ -75,6 +75,8 @@ async fn a_streaming_or_standby_relay_is_ready() {
 
 #[tokio::test]
 async fn a_relay_that_is_not_ready_reports_the_reason_and_the_fix() {
+    // The default state is `starting`. After the state and its fix, the response lists each current problem with its severity.
+    // Here the state itself is the only problem, so its reason appears twice.
     let (state, server) = start_server(State::default()).await;
     assert_response(
         &get_path(&server, "/readyz").await,
@@ -118,6 +120,7 @@ async fn every_file_that_the_web_ui_references_is_served() {
     while let Some(path) = pending_paths.pop() {
         let (code, head, text) = get_path(&server, &path).await;
         assert_eq!(code, 200, "{path}");
+        // Each file has the content security policy, and no hard-coded address that would work only on the relay's own host.
         assert!(
             head.contains("default-src 'none'") && !text.contains("http://localhost"),
             "{path}"
@@ -222,6 +225,7 @@ async fn only_a_valid_operator_request_reaches_the_relay() {
     assert_eq!(answer, (200, "{\"events\":3,\"keys\":1}\n".to_owned()));
 
     // These have a foreign host, an unknown request, an empty filter, and a body above the limit of 64 KiB.
+    // The fix for the first is to configure `http.token`, and for the third to select all events explicitly with `--all`.
     for (host, body, code, expected_text) in [
         ("example.com", skip, 403, "http.token"),
         ("localhost", "{}", 400, "not supported by this version"),
@@ -248,6 +252,7 @@ async fn only_a_valid_operator_request_reaches_the_relay() {
 async fn a_standby_refuses_requests_and_names_the_active_instance() {
     let holder = "pid 7 (`pgoutbox:orders`)".to_owned();
     let (_state, server) = start_server(State::Standby { holder }).await;
+    // Any valid request would do. `refresh` has no parameters, so its JSON form is a bare string.
     let (code, body) = post(&server, "localhost", "\"refresh\"").await;
     assert!(code == 503 && body.contains("held by pid 7"), "{body}");
 }

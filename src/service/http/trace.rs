@@ -1,5 +1,7 @@
 //! Handles `GET /trace?id=…` and `GET /trace?key=…`. Like `pgoutbox trace`, they report what happened to an event, or to
-//! the events of a key. The response names events, so a request is authorized like one for the web UI's data.
+//! the events of a key. The optional parameter `table` limits the search to one outbox table.
+//!
+//! The response names events, so a request needs the HTTP token if one is configured, and otherwise a trusted `Host` header.
 
 use std::time::Duration;
 
@@ -38,6 +40,7 @@ async fn trace_events(
     endpoint: &EndpointState,
 ) -> Result<Vec<TracedEvent>, RequestError> {
     page::authorize(&request.headers, endpoint)?;
+    // This handle to the running relay has its configuration, its state and its channel for requests.
     let status = &endpoint.status.borrow().clone();
     let with_status_code = |failure: Failure| (status_code_for(&failure), failure);
     let Some(config) = status.config.postgres() else {

@@ -46,10 +46,11 @@ impl Explanation {
 impl Readings {
     /// Describes an alert on `metric`, beginning with its most likely cause.
     pub fn explain(&self, metric: M) -> Explanation {
-        // The rule value is what an alert rule compares with its threshold.
+        // `rule_value` is the metric's current value, as alert rules compare it with their thresholds.
         let formatted_value = metric.format_value(self.rule_value(metric).unwrap_or_default());
-        // There is no symptom if the cause says enough, or if the value is healthy.
-        let symptom = (MetricDefinition::of(metric).symptom)(self, &formatted_value);
+        // The symptom is `None` if the value is healthy, and for a metric such as `halted`, whose cause describes the alert fully.
+        let describe_symptom = MetricDefinition::of(metric).symptom;
+        let symptom = describe_symptom(self, &formatted_value);
         let mut problems = Diagnosis::of(&self.relay, &self.monitor).causes_of(metric).into_iter();
         let Some(problem) = problems.next() else {
             return symptom.unwrap_or_else(|| {
@@ -79,7 +80,8 @@ impl Readings {
     }
 }
 
-/// Whether a problem of this kind already states the symptom of `metric` in its own words.
+/// Whether a problem of this kind already states the symptom of `metric` in its own words. For example, the text of a
+/// `CatchUp`, the delivery of parked events after a recovery, already says how many events are parked.
 fn paraphrases_symptom(kind: ProblemKind, metric: M) -> bool {
     matches!(
         (kind, metric),

@@ -98,10 +98,12 @@ impl Readings {
             // The list is empty until the relay has reported its sinks.
             M::SinksDisconnected => self.relay.sinks.is_empty(),
             M::Halted => {
+                // The default is the initial `Starting` state, in which the relay has not yet had the chance to halt again.
                 let has_just_started = self.relay.state == State::default();
                 matches!(self.relay.state, State::Stopping { .. }) || has_just_started
             }
-            // A relay is warming up while it has run too briefly to tell that its sinks work.
+            // A reload starts a new relay, in which these metrics begin at zero even if a sink is still broken. So they cannot resolve
+            // an alert from before the reload while that relay is warming up, that is, has run too briefly to notice the fault.
             M::WindowEvents
             | M::WindowBytes
             | M::WindowFull
@@ -126,7 +128,7 @@ fn no_symptom(_: &Readings, _: &str) -> Option<Explanation> {
     None
 }
 
-/// Describes a delay, with the event that holds back the confirmed position.
+/// Describes a delay. The details name the oldest unsettled event (`blocked_by`), which holds back the confirmed position.
 fn explain_delay(readings: &Readings, headline: String) -> Explanation {
     Explanation::new(headline)
         .with_details(readings.relay.blocked_by.as_ref().map(describe_oldest_event))

@@ -71,7 +71,7 @@ impl Fixture {
     /// Evaluates the rule with a sample of this lag, where `None` means that the lag is unknown. Returns the alert if
     /// it has just fired or been resolved.
     fn evaluate_lag(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
-        // This is the time of the monitor's sample. Its value is arbitrary.
+        // `looked_at` is when the slot was sampled. Any time will do, but without one the report's values count as unknown.
         let looked_at = Some(Timestamp::from_micros(1));
         self.evaluate_slot(
             second,
@@ -109,7 +109,8 @@ impl Fixture {
 }
 
 #[test]
-fn a_rule_fires_after_wait_and_is_resolved_after_clear_after() {
+fn a_rule_fires_and_is_resolved_only_after_its_delays() {
+    // The lag exceeds 10 from second 1, so the rule fires at second 3. It is back at 5 from second 5, so the alert ends at second 7.
     let seen = Fixture::new(lag_rule())
         .states_for_lags(&[9.0, 11.0, 12.0, 13.0, 14.0, 5.0, 5.0, 4.0, 4.0]);
     let expected = [
@@ -120,7 +121,7 @@ fn a_rule_fires_after_wait_and_is_resolved_after_clear_after() {
 }
 
 #[test]
-fn a_breach_shorter_than_wait_never_fires() {
+fn a_breach_shorter_than_the_firing_delay_never_fires() {
     let seen = Fixture::new(lag_rule()).states_for_lags(&[11.0, 11.0, 9.0, 11.0, 11.0, 10.0]);
     assert_eq!(seen, ["pending", "pending", "inactive", "pending", "pending", "inactive"]);
 }
@@ -222,6 +223,7 @@ fn an_exhaustion_alert_is_resolved_when_the_slot_stops_approaching_the_wal_limit
     assert!(fixture.evaluate_slot(0.0, with_seconds_left(Some(4.0))).is_some());
     fixture.evaluate_slot(1.0, with_seconds_left(None));
     assert!(fixture.evaluate_slot(3.0, with_seconds_left(None)).unwrap().ends_at.is_some());
+    // The status omits an infinite value.
     assert_eq!(fixture.rule.status().value, None);
 }
 
@@ -241,7 +243,7 @@ fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
     assert!(after.evaluate_lag(4.0, Some(1.0)).unwrap().ends_at.is_some());
 }
 
-fn reading() -> impl Strategy<Value = Option<f64>> {
+fn random_lag_seconds() -> impl Strategy<Value = Option<f64>> {
     // Nine in ten samples are whole numbers around the limits 5 and 10, and the others are unknown.
     prop_oneof![9 => (0_u8..16).prop_map(|value| Some(f64::from(value))), 1 => Just(None)]
 }
@@ -249,7 +251,7 @@ fn reading() -> impl Strategy<Value = Option<f64>> {
 proptest! {
     #[test]
     fn an_alert_is_resolved_exactly_once_for_each_time_it_fired(
-        readings in prop::collection::vec((reading(), 0_u8..4), 0..300),
+        readings in prop::collection::vec((random_lag_seconds(), 0_u8..4), 0..300),
         (fire_after, clear_after) in (0_u64..4, 0_u64..4),
     ) {
         let fire_after = Duration::from_secs(fire_after);
@@ -291,6 +293,7 @@ proptest! {
 fn replicas_have_their_own_instance_label_unless_one_is_configured() {
     let instance = |config: &Config| common_labels(config, "a", Severity::Info)["instance"].clone();
     let mut config = config();
+    // The label includes the HTTP port, which is 7432 by default.
     assert_eq!(instance(&config), format!("{}:7432", host::name()));
     config.http_listen = None;
     assert_eq!(instance(&config), host::name());

@@ -10,21 +10,24 @@ pub(super) const EVENTS_DELAYED: &str = "events are delayed";
 
 /// The possible causes of an alert, and its effect.
 pub struct Relation {
-    /// The problems under which `status` lists the alert, the most likely first. An alert that threatens the database, such as
-    /// WAL growth, names no mere delivery problem here, so that `status` shows it as a problem of its own.
+    /// The kinds of problem that can cause the alert, the most likely first. `status` lists the alert under the first of them that
+    /// is present, or else as a problem of its own.
+    ///
+    /// An alert that threatens the database, such as WAL growth, must not be hidden under a sink's outage. Its list therefore
+    /// leaves out the problems that only affect delivery.
     pub causes: &'static [Kind],
     pub latent: LatentCauses,
     /// What the alert means for delivery, if it is listed as a problem of its own.
     pub effect: &'static str,
 }
 
-/// Where an alert's text looks for a cause if none of [`Relation::causes`] is present. These conditions are common on a
-/// healthy system, so `status` does not list them.
+/// The *latent* causes of an alert: conditions, such as an open transaction, that are too common on a healthy system for
+/// `status` to list them. The alert's text names them only if none of [`Relation::causes`] is present.
 pub enum LatentCauses {
     None,
     /// Sinks that have begun to fail.
     Sinks,
-    /// A standby that the walsender waits for, and then failing sinks.
+    /// A standby server that the walsender waits for or, less likely, sinks that have begun to fail.
     StandbyAndSinks,
     /// Every open transaction that holds the slot back.
     Transactions,
@@ -35,7 +38,8 @@ pub enum LatentCauses {
 }
 
 impl Relation {
-    /// The relation of alerts about late delivery.
+    /// The relation of alerts about late delivery. `NotStreaming` means that the relay is starting or stopping, and
+    /// `StateUnavailable` that it cannot read or write its stored state.
     pub const DELAY: Self = Self {
         causes: &[
             Kind::SlotLost,

@@ -7,9 +7,12 @@
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
 //!
-//! Three helpers are shared by all metrics. `measured_value` leaves the value unchanged, `no_symptom` gives an alert no wording of
-//! its own, and `one_if` converts a condition to 1 or 0.
-//! `latent` says where an alert looks for a cause if none of the listed problems is present.
+//! The definitions use these shared helpers:
+//!
+//! - `measured_value` leaves the value unchanged, and `one_if` converts a condition to 1 or 0.
+//! - `no_symptom` is for an alert that its cause describes fully. `explain_delay` adds the oldest unsettled event to a headline.
+//! - `Relation::new` takes the possible causes and the effect. `DELAY` has the usual causes of late delivery, and `REJECTION` those
+//!   of held or parked events. A relation's `latent` says where to look for a cause if none of the listed problems is present.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -21,8 +24,8 @@ use crate::service::status::{
     Explanation, ProblemKind as Kind, Readings, oldest_unsettled_seconds,
 };
 
-/// After a lost connection, a relay can stand by for 15 s behind its own previous walsender. Only after
-/// longer than that does it assume that another relay is active.
+/// How long an instance must be a standby before it assumes that another instance has taken over. A shorter time proves nothing:
+/// after a lost connection, the instance's own previous walsender can hold the slot for another 15 s.
 const HANDOVER_SECONDS: f64 = 30.0;
 
 pub(super) const WINDOW_EVENTS: MetricDefinition = MetricDefinition {
@@ -121,6 +124,7 @@ pub(super) const SECONDS_SINCE_CONFIRM: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.seconds_since_confirm),
     value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
+        // `stream_name` names what the relay reads, as in "slot `orders`".
         let slot = readings.relay.stream_name();
         let position = &readings.relay.confirmed;
         let headline = format!(
@@ -267,6 +271,7 @@ fn explain_parking_limits(readings: &Readings) -> Explanation {
     let parked = &readings.relay.parked;
     let headline = format!(
         "{} of at most {} events are parked, using {} of at most {}",
+        // This includes the dead letters, which also count towards the limit.
         parked.stored(),
         parked.max_events,
         show_bytes(parked.bytes as f64),
