@@ -20,7 +20,8 @@ use crate::support::{
     wait_while_progressing,
 };
 
-/// The log message that begins each phase of the switch to a slot. The first phase, which reads the tables, needs none.
+/// The log message that begins each phase of the switch to a slot. The first phase, which reads the tables, begins with the
+/// process. Its message is therefore the empty string, which every log contains.
 const SWITCH_PHASES: [&str; 4] =
     ["", "slot creation started", "slot creation finished", "replication started"];
 
@@ -44,6 +45,7 @@ async fn kill_in_phase(phase: usize, settings: &Settings, reader: &mut Reader) {
         SWITCH_PHASES[phase..].iter().any(|words| log.contains(words)).then_some(())
     })
     .await;
+    // The phases around the slot's creation are short, so half of the later kills do not wait for further events.
     let kill_immediately = phase > 0 && rand::rng().random_bool(0.5);
     let extra_events = if kill_immediately { 0 } else { rand::rng().random_range(0..100) };
     reader.read_count(reader.records().len() + extra_events);
@@ -77,17 +79,18 @@ impl PolledOutbox {
         Self { database, topics, settings }
     }
 
-    /// Waits until every existing row is processed. It does not wait for unrelated transactions, which the relay may not
-    /// record for an hour.
+    /// Waits until every existing row is processed. It checks the rows themselves instead of the server's current snapshot, because
+    /// the relay may take an hour to store progress past transactions that wrote no event.
     pub(crate) async fn wait_settled(&self) {
-        // `published_to` is the snapshot that records the progress, and `held` in the polling state lists the pinned tables. The
-        // last two result columns change as the relay advances, and the wait times out only if its `Err` stops changing.
+        // The first result column is true once the stored progress, the snapshot `published_to`, sees every row and no table is
+        // pinned. The JSON in `polled` lists the pinned tables under `held`.
         let query = format!(
             "SELECT NOT EXISTS (SELECT FROM outbox WHERE NOT pg_visible_in_snapshot(xid, published_to))
                     AND polled::jsonb->'held' = '{{}}', published_to, polled
              FROM pgoutbox.relay WHERE slot = '{}'",
             self.database.name()
         );
+        // This wait times out only if its `Err` value stops changing. The query returns its other two columns for that purpose.
         wait_while_progressing("every row to be settled", async || {
             let row = self.database.sql().rows(&query).await.remove(0);
             if row[0].as_deref() == Some("t") { Ok(()) } else { Err(row) }

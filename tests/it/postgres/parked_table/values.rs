@@ -7,6 +7,9 @@
 //! `place_at` takes a commit LSN and an index in the transaction. `parked_event` takes a place, a row, its ID and its
 //! ordering key, and `Fixture::event` builds a row of five columns from a place and a key. `load_pages` takes starting
 //! places and limits on rows and bytes, and returns each page's events with the place at which its queue continues.
+//!
+//! `Fixture::row` takes a schema, a table or message prefix, column names and values. The fixture's configuration has the table
+//! `public.outbox` and the message prefix `note`. The LSN 7 and the error code 29 are arbitrary.
 
 use pgoutbox::internals::outbox::{RoleSource, Value};
 
@@ -58,7 +61,8 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
         parked_event(place_at(7, 0), event, id, None)
     };
 
-    // The event cannot be parked while its outbox row is missing. Its payload is 100 characters and two quotes.
+    // The event cannot be parked while its outbox row is missing. Its payload is 100 characters and two quotes, or 102 bytes.
+    // The second event omits no value, so it is stored anyway.
     assert_eq!(
         fixture.park(&[event(102), fixture.event(place_at(7, 1), None)]).await,
         [place_at(7, 0)]
@@ -73,7 +77,8 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
     let payload = async || {
         let (events, _) =
             fixture.load_pages(&[place_at(7, 0)], MAX_PAGE_ROWS, usize::MAX).await.remove(0);
-        match events[0].event.tuple.value(2).unwrap() {
+        let payload_column = 2;
+        match events[0].event.tuple.value(payload_column).unwrap() {
             Value::Text(text) => String::from_utf8(text.to_vec()).unwrap(),
             other => format!("{other:?}"),
         }
@@ -90,6 +95,7 @@ async fn an_omitted_value_is_loaded_from_its_outbox_row(server: Server) {
 async fn an_oversized_logical_message_cannot_be_parked_because_it_has_no_row(server: Server) {
     let fixture = Fixture::new(server).await;
     let values = [Value::Omitted(1 << 20), Value::Text(b"1")];
+    // `(content)` is the column that stands for a message's content when that is too large to be split into JSON members.
     let event = fixture.row("", "note", &["(content)", "id"], values);
     let event = parked_event(place_at(7, 0), event, "1", Some(Vec::new()));
     assert_eq!(fixture.park(&[event]).await, [place_at(7, 0)]);

@@ -1,6 +1,9 @@
 //! Tests polling with a lot of data: one large transaction, a backlog of many transactions, and an oversized event.
 //!
 //! A `PolledOutbox` is an empty outbox with Kafka topics and the settings of a polling relay.
+//!
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `wait_parked` waits
+//! until exactly the events with the given numbers are parked. `read_count` waits for a total number of records.
 
 use super::PolledOutbox;
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -48,6 +51,7 @@ async fn a_backlog_is_read_in_order_and_resumed(server: Server) {
     let mut reader = Reader::new(&outbox.topics);
     for _ in 0..4 {
         let mut relay = Relay::start(&outbox.settings);
+        // Each relay sends about an eighth of the backlog, so that all four kills should come before its end.
         reader.read_count(reader.records().len() + history.len() / 8);
         relay.kill();
     }

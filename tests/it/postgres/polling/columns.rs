@@ -1,4 +1,7 @@
 //! Tests that a polling relay continues without a halt when columns are added, renamed, retyped or dropped.
+//!
+//! The outbox initially has the event type in the column `type`, and a `jsonb` payload.
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server};
@@ -13,6 +16,8 @@ async fn rows_are_read_with_the_tables_current_columns(server: Server) {
     database.insert("order", "a", 1).await;
     reader.read_count(1);
     let sql = database.sql();
+    // Each case alters the table further, and then inserts a row. It consists of the change, the resulting name of the event
+    // type's column, the payload as an SQL literal, and the bytes that Kafka must receive.
     for (index, (alter, type_column, payload, expected_value)) in [
         ("ADD COLUMN tenant text", "type", "{}", &b"{}"[..]),
         ("RENAME COLUMN type TO event_type", "event_type", "[1]", b"[1]"),

@@ -2,6 +2,9 @@
 //!
 //! A [`PolledOutbox`] is an outbox for which `init` has run in polling mode. A workload's *history* lists its committed events,
 //! and `judge_topics` checks the records against it. `small_unless_soak` selects its second argument in a long soak run.
+//!
+//! `assert_clean` allows identical duplicates, but no lost, altered or reordered event. `assert_newest_last` also requires that
+//! the last record of each key is its newest event.
 
 use rand::Rng;
 
@@ -45,7 +48,8 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
     let mut reader = Reader::new(&outbox.topics);
 
     for round in 0..small_unless_soak(6, 30) {
-        // In every second round, the topic rejects the larger events, so that the relay parks them.
+        // The workload's payloads vary in size, up to about 600 bytes. In every second round, the topic rejects the larger records,
+        // so that the relay parks them.
         let limit: &[_] = if round % 2 == 0 { &[("max.message.bytes", "650")] } else { &[] };
         outbox.topics.configure("order", limit).await;
         let mut relay = Relay::streaming(&outbox.settings).await;
@@ -70,6 +74,7 @@ async fn a_terminated_connection_causes_no_duplicates(server: Server) {
     let mut relay = Relay::streaming(&outbox.settings).await;
     let load = Workload::endless().start(&outbox.database).await;
     let mut reader = Reader::new(&outbox.topics);
+    // The relay is named `orders`. Only its polling connection has this application name without a suffix.
     let terminate_poller = format!(
         "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
          WHERE application_name = 'pgoutbox:orders' AND datname = '{}'",

@@ -2,6 +2,9 @@
 //!
 //! `PolledOutbox` is an initialized outbox that is polled by its transaction ID column `xid`, in the order of its identity
 //! column `seq`. `small_unless_soak` chooses its second number only in a long soak run.
+//!
+//! *History* means old rows that are already processed. `database.insert(aggregate_type, aggregate_id, N)` commits event number
+//! N, whose payload is `{"n": N}`. `Settings::halting` makes the relay halt on a rejected event instead of parking it.
 
 use super::PolledOutbox;
 use crate::admin::verify::record_all_rows_as_processed;
@@ -21,7 +24,8 @@ async fn history_is_not_read_again(server: Server) {
     sql.run("ALTER TABLE outbox SET (autovacuum_enabled = off)").await;
 
     // The inserts are batched, because the new slots of other tests wait for every open transaction.
-    // They spread `xid` evenly from 3, the first normal transaction ID, to the oldest running transaction.
+    // To resemble a long history, the rows get `xid` values that are spread evenly from 3, the first normal transaction ID, to
+    // that of the oldest running transaction, which the query calls `now`.
     for first in (0..rows).step_by(ROWS_PER_INSERT) {
         let last = rows.min(first + ROWS_PER_INSERT);
         sql.run(&format!(
@@ -43,7 +47,7 @@ async fn history_is_not_read_again(server: Server) {
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&outbox.topics);
     for n in 0..50 {
-        // An open transaction makes the snapshots differ.
+        // An open transaction appears in the poll's snapshot, so a later poll must also look up the rows of that transaction.
         let open = outbox.database.connect().await;
         open.run("BEGIN; SELECT pg_current_xact_id()").await;
         outbox.database.insert("order", "a", n).await;
@@ -57,6 +61,7 @@ async fn history_is_not_read_again(server: Server) {
 
     let after = read_scan_statistics(&outbox).await;
     assert_eq!(before.sequential_scans, after.sequential_scans, "no sequential scan");
+    // The bound is generous for 50 new rows, but far below a single read of the history.
     assert!(
         after.rows_fetched_by_index - before.rows_fetched_by_index < 1000,
         "{before:?} {after:?}"
@@ -107,6 +112,7 @@ async fn the_status_counts_unprocessed_rows(server: Server) {
     outbox.topics.configure("order", &[]).await;
     relay.wait_status("none", |status| status["monitor"]["unsent_events"] == 0).await;
     let (_, alerts) = relay.get("/alerts").await.unwrap();
+    // The response is indented JSON, in which an alert's state is on the line after its name.
     assert!(!alerts.contains("PgoutboxSlotInactive\",\n      \"state\": \"firing"), "{alerts}");
     let output = Relay::command(&outbox.settings, "status", &[]);
     let output = String::from_utf8_lossy(&output.stdout).into_owned();

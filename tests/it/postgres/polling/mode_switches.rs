@@ -4,6 +4,10 @@
 //!
 //! A [`Workload`] runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the
 //! records. `small_unless_soak` returns its first argument, or its second in a long soak run.
+//!
+//! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `wait_parked` takes
+//! such numbers. `kill_in_phase` starts a relay, and kills it once it has reached the phase of the switch that has the given
+//! index in `SWITCH_PHASES`.
 
 use rand::Rng;
 
@@ -80,9 +84,10 @@ impl Fixture {
         })
         .await;
         if to_wal {
-            // The stream must also pass the rows that the backfill has sent.
+            // The switch ends once a backfill has sent the rows that precede the slot, and the stream has reached the end of the WAL.
             let database = &self.outbox.database;
-            // The backfill is done when no table is pinned. The state row keeps its tables in the column `resend`.
+            // The backfill is done when no table is pinned. Despite its name, the column `resend` of the row `<slot>/state`
+            // holds the JSON entries of the tables.
             let done = "SELECT slot FROM pgoutbox.relay WHERE slot LIKE '%/state' AND NOT resend @? '$.tables.*.pin'";
             wait_until("the backfill", async || database.sql().value(done).await).await;
             database.wait_confirmed(database.wal_end().await).await;
@@ -194,11 +199,12 @@ async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
     reader.read_count(5);
     relay.wait_for_log(&["slot creation is waiting for transaction"]).await;
 
-    // The newest transaction ID before the slot's snapshot then belongs to an aborted transaction.
+    // Cover an edge case: the newest transaction before the slot's snapshot has aborted, so the slot never sends its commit.
     database.sql().run("BEGIN; SELECT pg_current_xact_id(); ROLLBACK").await;
     open.run("COMMIT").await;
     fixture.wait_for_switch(&mut relay, Mode::Wal).await;
     database.insert("order", "a", 6).await;
+    // These are event 0, from the transaction that was open, and the events 1 to 6.
     reader.read_count(7);
     assert!(relay.terminate().await.success());
     let records = reader.read_to_end();
@@ -299,6 +305,7 @@ async fn a_parked_event_outlives_every_switch(server: Server) {
     fixture.wait_for_switch(&mut relay, Mode::Wal).await;
     relay.kill();
 
+    // The first pass switches to polling, and the second is a plain restart in that mode.
     for _ in 0..2 {
         database.wait_parked([1]).await;
         let mut relay = fixture.start(Mode::Polling);

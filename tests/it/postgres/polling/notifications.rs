@@ -3,6 +3,9 @@
 //! The poll interval is one hour, so a regular poll cannot make these tests pass.
 //! A `PolledOutbox` has a database that is set up for polling, Kafka topics, and the relay's settings. An event is
 //! inserted with its aggregate type, its aggregate ID and a number that identifies it.
+//!
+//! `wait_parked` takes such numbers, and `wait_settled` waits until the stored progress covers every row. `with_short_waits`
+//! limits the relay's backoff to 3 s, and makes it park held events after 1 s.
 
 use super::PolledOutbox;
 use crate::support::{Database, PrivatePooler, Reader, Relay, Server, Settings, wait_until};
@@ -76,6 +79,7 @@ async fn an_insert_by_any_role_wakes_the_relay(server: Server) {
     let other_relay = outbox.settings.clone().with("source.postgres.slot", format!("{name}_other"));
     for settings in [&outbox.settings, &other_relay] {
         let output = init_with_notify(database, settings);
+        // A trigger is named `pgoutbox_<slot>`, and this test's slot names begin with `it_woken`.
         assert_eq!(output.matches("created  trigger pgoutbox_it_woken").count(), 2, "{output}");
     }
     let output = init_with_notify(database, &outbox.settings);
@@ -143,6 +147,7 @@ async fn a_relay_behind_a_pooler_delivers_without_notifications(server: Server) 
     let checked = Relay::command(&settings, "check", &[]);
     let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
     assert!(checked.contains("pooler does not forward NOTIFY"), "{checked}");
+    // With a direct connection, `check` reports that notifications work.
     let checked = Relay::command(&outbox.settings, "check", &[]);
     let checked = String::from_utf8_lossy(&checked.stdout).into_owned();
     assert!(checked.contains("wakes the relay for new rows"), "{checked}");

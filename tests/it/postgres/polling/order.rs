@@ -27,7 +27,8 @@ async fn both_modes_agree_on_the_order_if_writers_lock_the_aggregate(server: Ser
         "SELECT FROM orders WHERE id = 'a' FOR UPDATE",
         "UPDATE orders SET version = version + 1 WHERE id = 'a'",
     ];
-    for (lock, n) in locks.into_iter().zip((1..).step_by(2)) {
+    // In each pair, the first writer inserts event `n` and keeps its transaction open, while the second tries to commit event `n + 1`.
+    for (lock, n) in locks.into_iter().zip([1, 3, 5]) {
         let first = database.connect().await;
         let second = database.connect().await;
         first.run(&format!("BEGIN; {lock}; {}", insert_event_sql(n))).await;
@@ -40,12 +41,14 @@ async fn both_modes_agree_on_the_order_if_writers_lock_the_aggregate(server: Ser
             (is_waiting || second_writer.is_finished()).then_some(())
         })
         .await;
+        // The second writer has already committed if and only if the pair takes no lock.
         assert_eq!(second_writer.is_finished(), lock.is_empty(), "{lock}");
         first.run("COMMIT").await;
         second_writer.await.unwrap();
     }
 
     let _relays = [Relay::start(&outbox.settings), Relay::start(&wal_settings)];
+    // The first case is the polling relay's, and the second is the streaming relay's.
     for (topics, order) in [(&outbox.topics, [1, 2, 3, 4, 5, 6]), (&topics, [2, 1, 3, 4, 5, 6])] {
         let mut reader = Reader::new(topics);
         reader.read_count(6);

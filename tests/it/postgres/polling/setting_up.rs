@@ -33,6 +33,7 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
 
     let checked = Relay::command(&settings, "check", &[]);
     let output = String::from_utf8_lossy(&checked.stdout).into_owned();
+    // `check` must find both the index that polling needs and the trigger of `--notify`.
     assert!(checked.status.success() && !output.contains("has no index"), "{output}");
     assert!(output.contains("wakes the relay"), "{output}");
 
@@ -55,6 +56,7 @@ async fn init_asks_on_a_terminal_whether_to_send_existing_rows(server: Server) {
         let database = Database::create(server, "pollask").await;
         let topics = Topics::new(&kafka_brokers(), "pollask");
         database.create_outbox().await;
+        // Add the order column and the transaction ID column, which polling needs.
         database
             .sql()
             .run(

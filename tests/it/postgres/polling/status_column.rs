@@ -1,4 +1,8 @@
 //! Tests polling with a status column, in which the relay marks each delivered row.
+//!
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `database.insert(aggregate_type, aggregate_id, N)`
+//! commits event number N, whose payload is `{"n": N}`. `code_spans` returns the parts of a text that are between backticks.
+//! `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise.
 
 use rand::Rng;
 use serde_json::json;
@@ -28,6 +32,7 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
     )
     .await;
     let topics = Topics::new(&kafka_brokers(), "marks");
+    // The tables have no aggregate columns, so use a constant as the aggregate type, and the column `type` as the aggregate ID.
     let columns = json!({"aggregate_type": {"value": "message"}, "aggregate_id": "type"});
     let mark = json!({"column": "status", "unsent": "new", "sent": "done"});
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table").with(
@@ -112,8 +117,9 @@ async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
         .await;
 }
 
-/// Without a primary key, the relay cannot find the updated row to mark it, and may deliver it again. Event 2 must then
-/// follow again. Such an update occurs when a second relay sets its own status column.
+/// The row of event 1 is updated before it is marked, as when a second relay sets its own status column. Without a primary key,
+/// the relay cannot find the new row version to mark it, and may deliver event 1 again. It must then repeat event 2 as well, so
+/// that the key ends on its newest event.
 async fn updating_a_row_in_flight_without_a_primary_key_leaves_the_newest_event_last(
     server: Server,
 ) {

@@ -2,6 +2,9 @@
 //!
 //! A `PolledOutbox` is an outbox that is set up for polling, with Kafka topics and a relay's settings. `Database::insert`
 //! commits an event from its aggregate type, aggregate ID and number.
+//!
+//! Event number N has the payload `{"n": N}`. The active instance reports the state `streaming`, even though it polls. It holds a
+//! lease in the database, which expires if the instance hangs.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server, deduplicated_texts};

@@ -60,6 +60,7 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
         for tenant in ["a", "b", "c"] {
             sql.run(&insert_event_sql(tenant, n)).await;
         }
+        // These are the first row of b, and `n` rows each of a and c.
         reader.read_count(1 + 2 * n);
     }
     let line = relay.wait_for_log(&["tenant_b.outbox", "is suspended", "GRANT SELECT"]).await;
@@ -125,7 +126,8 @@ async fn an_explicitly_listed_table_without_a_grant_halts_until_it_is_granted(se
     Reader::new(&outbox.topics).read_count(1);
 }
 
-/// With more than 50 tables, the poller uses prepared statements to find those with new rows. This test has 55.
+/// With more than 50 tables, the poller uses prepared statements to find those with new rows. This test has 55
+/// tables, to check that those statements also find a row whose transaction commits after later ones.
 async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
     let names = Vec::from_iter((0..55).map(|n| n.to_string()));
     let outbox =
@@ -145,5 +147,6 @@ async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
         reader.read_count(n + 1);
     }
     late.run("COMMIT").await;
+    // The five records are the events 0 to 3, and event 9.
     assert!(deduplicated_texts(reader.read_count(5)).contains(&r#"{"n": 9}"#));
 }
