@@ -5,8 +5,8 @@
 
 use self::fixture::run as run_scenario;
 
-/// Registers each `async fn(Fixture) -> ScenarioResult` as a test named `holds`. With `unless "fault"`, it adds a second
-/// test, which enables that sabotage and requires the scenario to fail.
+/// Registers each `async fn(Fixture) -> ScenarioResult` as the test `<function>::holds`, which runs it with a new server and
+/// outbox. With `unless "fault"`, it adds a second test, which enables that sabotage and requires the scenario to fail.
 macro_rules! scenarios {
     ($($name:ident $(unless $fault:literal)?),* $(,)?) => {$(
         mod $name {
@@ -14,7 +14,8 @@ macro_rules! scenarios {
 
             #[tokio::test(flavor = "multi_thread")]
             async fn holds() {
-                run_scenario(stringify!($name), None, super::$name).await;
+                let no_fault = None;
+                run_scenario(stringify!($name), no_fault, super::$name).await;
             }
 
             $(#[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,10 @@
 //! Removing the outbox from the publication and adding it again causes a gap, and thus a backfill.
 //! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
 //! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
+//!
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
+//! duplicates. `delivered_numbers` includes the duplicates. The setting `mode` is `wal` to stream from a slot, or `table` to
+//! poll.
 
 use super::fixture::{
     Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, delivered_numbers, expect_equal,
@@ -33,6 +37,7 @@ scenarios!(
 );
 
 /// Returns an SQL condition that holds once the stored state says that the backfill is waiting for `writer`.
+/// In the regular expression, `\M` matches the end of a word, so that a longer process ID does not match.
 async fn waiting_for_writer_condition(writer: &Sql) -> String {
     format!(
         "registry::text ~ 'transaction of pid {}\\M'",
@@ -41,7 +46,7 @@ async fn waiting_for_writer_condition(writer: &Sql) -> String {
 }
 
 /// Opens a transaction that inserts events 1 and 2. Committed filler rows lie between them, on which a throttled backfill
-/// spends 100 s. One more follows, so that the visible rows extend beyond event 2.
+/// spends 100 s. One more filler row follows event 2, so that the visible rows extend beyond event 2.
 async fn open_writer_around_filler_rows(fixture: &Fixture) -> Sql {
     let writer = fixture.open_transaction(&insert_event_sql("outbox", 1)).await;
     fixture.insert_filler_rows(2000).await;
@@ -141,6 +146,7 @@ async fn only_backfilled_events_are_suppressed(fixture: Fixture) -> ScenarioResu
     expect_equal(&delivered_numbers(&relay), &[1, 2, 3, 4])
 }
 
+/// The resend of event 2 is requested while the throttled relay is still sending the filler rows that precede events 1 and 2.
 async fn a_resend_does_not_overtake_the_backlog(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.insert_filler_rows(60).await;
@@ -199,7 +205,7 @@ async fn assign_order_values_during_backfill(
 }
 
 /// `init --prune` removes the state of a table that is no longer configured. When the table is added again, its backfill
-/// must start at event 1, which the cursor of the interrupted backfill had passed.
+/// must start from the beginning. The first backfill excludes event 1 and is interrupted, so reusing its cursor would skip event 1.
 async fn a_pruned_table_leaves_no_cursor(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
     fixture.insert_filler_rows(2000).await;

@@ -4,6 +4,9 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. The poller's connection has the application name
+//! `pgoutbox:orders`. `poll_by_status_column` replaces `xid` with the status column `processed_at`, and selects polling.
 
 use super::fixture::{
     Fixture, ScenarioResult, expect_equal, expect_first_deliveries, insert_event_sql,
@@ -43,6 +46,8 @@ async fn a_poll_that_waits_for_a_rewrite_loses_nothing(mut fixture: Fixture) -> 
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
+/// The writer reads the row that the relay then marks, and inserts a row that the relay's reads would have matched. If the relay
+/// inherited SERIALIZABLE, that cycle could abort the writer.
 async fn marking_causes_no_serialization_failure_in_a_writer(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -87,7 +92,8 @@ async fn a_sequence_that_hands_out_blocks_is_reported(mut fixture: Fixture) -> S
         expect_equal(&check_output(&fixture).contains("out of order"), &false)?;
     }
 
-    // Simulate two application instances that alternate, with blocks that start at 51 and at 1.
+    // Simulate two application instances that alternate, with blocks of sequence values that start at 51 and at 1. The events must
+    // still arrive in the order of their transactions, although `seq` would put event 2 first.
     for (n, seq) in [(1, 51), (2, 1), (3, 52)] {
         fixture
             .run_sql(&format!(

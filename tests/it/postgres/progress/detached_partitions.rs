@@ -4,6 +4,10 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
+//! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
+//! `delivered_numbers` includes the duplicates. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
 
 use serde_json::json;
 
@@ -51,7 +55,8 @@ async fn only_unprocessed_rows_are_sent(mut fixture: Fixture) -> ScenarioResult 
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
-/// While the detach is pending, the parent's progress passes event 2, although its queries no longer see the partition.
+/// Event 2 commits while the detach is pending, when queries on the parent no longer see its partition. Event 10 then advances the
+/// parent's progress past that commit. Once the partition is detached, the relay must nevertheless send event 2.
 async fn a_row_that_commits_during_a_concurrent_detach_is_sent(
     mut fixture: Fixture,
 ) -> ScenarioResult {

@@ -3,6 +3,12 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate. Each test starts before `init` has run. `expect_first_deliveries`
 //! checks the exact sequence of delivered events, ignoring duplicates.
+//!
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `poll_by_status_column` replaces `xid` with the status
+//! column `processed_at`, and selects polling. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which
+//! proves that all its rows count as processed. `try_admin_command` returns whether a `pgoutbox` command succeeded, and its
+//! output. `code_spans` returns the parts of a text that are between backticks. In a condition on the stored state, `registry` is
+//! the JSON that has one entry per table.
 
 use serde_json::json;
 
@@ -115,7 +121,8 @@ async fn a_lock_does_not_restart_the_backfill(mut fixture: Fixture) -> ScenarioR
     let lock = fixture.open_transaction("LOCK outbox").await;
     // Wait until the stored entry of the pinned table records that the backfill has failed to read it.
     fixture.wait_for_stored_state("jsonb_path_exists(registry, '$.tables.*.pin.error[0]')").await;
-    // Each of these events takes another poll, after which the relay considers creating its slot.
+    // Until the backfill is done, the relay has no slot and polls. After each poll, it decides whether to create the slot.
+    // These events force several such decisions while the table is locked, and none of them may restart its backfill.
     for n in 201..=203 {
         fixture.run_sql(&insert_event_sql("outbox_2", n)).await;
         wait_for_event(&relay, n).await;
@@ -169,6 +176,7 @@ async fn a_condition_applies_to_a_polled_status_column(mut fixture: Fixture) -> 
     expect_first_deliveries(&relay, &[2, 3]).await
 }
 
+/// The first `init` leaves the unmarked event 1 to be sent. `--existing skip` then applies only to the added table, with event 2.
 async fn skip_applies_to_an_added_table_with_a_status_column(
     mut fixture: Fixture,
 ) -> ScenarioResult {

@@ -70,7 +70,7 @@ impl Fixture {
         self.settings = self.settings.clone().with(&format!("source.postgres.{key}"), value);
     }
 
-    /// Replaces the `xid` column with the status column `processed_at`, and selects polling.
+    /// Replaces the `xid` column with the status column `processed_at`, and selects polling, which is `mode: table`.
     pub(super) async fn poll_by_status_column(&mut self) {
         self.run_sql("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
         self.set_source_option("mode", "table");
@@ -123,7 +123,8 @@ impl Fixture {
         wait_until(condition, async || self.sql.rows(&query).await.pop()).await;
     }
 
-    /// Waits until an SQL condition holds for the stored state of every relay. The condition can read two JSON values:
+    /// Waits until an SQL condition holds for the stored state of every relay. That state is the row `<slot>/state`, which uses
+    /// two columns for other data than their names suggest. The condition can read them as two JSON values:
     ///
     /// - `checkpoint`, from the column `polled`, holds the progress and the read cursors.
     /// - `registry`, from the column `resend`, holds one entry per table, which has a `pin` while the table is pinned.
@@ -176,6 +177,7 @@ impl Fixture {
     /// Waits until the stored progress of every relay covers all rows that are committed now.
     pub(super) async fn wait_processed(&self) {
         let xid = self.sql.value("SELECT max(xmin::text::bigint) FROM outbox").await.unwrap();
+        // The progress is a snapshot, which must see the newest row's transaction. A pinned table has its own, older progress.
         let covers = format!(
             "pg_visible_in_snapshot('{xid}', (checkpoint #>> '{{progress,snapshot}}')::pg_snapshot)"
         );
@@ -222,7 +224,7 @@ pub(super) fn emit_message_sql(n: u32) -> String {
     format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}')")
 }
 
-/// Returns the statement that consumes all transaction IDs up to `xid`.
+/// Returns a statement that commits empty transactions until the server has reached the transaction ID `xid`.
 pub(super) fn advance_xid_sql(xid: u32) -> String {
     format!("DO $$ BEGIN WHILE pg_current_xact_id() < '{xid}' LOOP COMMIT; END LOOP; END $$")
 }

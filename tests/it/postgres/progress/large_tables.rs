@@ -7,6 +7,12 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
+//! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
+//! `delivered_numbers` includes the duplicates. `throttled_settings` limits the relay to 20 events per second. `UNPUBLISH_OUTBOX`
+//! removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again. The connection on which the relay reads tables
+//! has the application name `pgoutbox:orders`.
 
 use std::ops::RangeInclusive;
 
@@ -53,6 +59,7 @@ async fn a_backfill_scans_its_table_a_few_times(mut fixture: Fixture) -> Scenari
     fixture.run_sql("CREATE INDEX ON outbox (seq DESC NULLS LAST)").await;
     request_backfill(&fixture, 1000, "true").await;
     let scans = statistic_after_backfill(&fixture, "seq_scan + idx_scan").await?;
+    // The 1,000 rows make 50 pages of 20, so a scan for each page would be twice this bound.
     if scans < 25 { Ok(()) } else { Err(format!("{scans} scans for 50 pages")) }
 }
 
@@ -66,6 +73,7 @@ async fn stale_statistics_do_not_make_each_page_read_all_remaining_rows(
         .await;
     request_backfill(&fixture, 1000, "true").await;
     let rows = statistic_after_backfill(&fixture, "idx_tup_fetch").await?;
+    // If each of the 50 pages fetched all remaining rows, there would be about 25,000 fetches.
     if rows < 10_000 { Ok(()) } else { Err(format!("{rows} index fetches for 1,000 rows")) }
 }
 
@@ -156,7 +164,7 @@ async fn poll_without_index(fixture: &mut Fixture) {
 
 /// Checks that delivering 1,000 waiting rows takes about as many table scans as delivering 100.
 async fn compare_scans_of_two_gaps(mut fixture: Fixture) -> ScenarioResult {
-    // The number of rounds and checks before the relay stops depends on timing.
+    // A few extra scans are tolerated, because it depends on timing how often the relay polls or checks the table before it stops.
     const TOLERATED_SCANS: u32 = 5;
 
     fixture.set_source_option("window", json!({"events": 20}));
@@ -192,6 +200,8 @@ async fn rows_that_change_during_a_round_are_not_skipped(mut fixture: Fixture) -
     insert_shuffled(&fixture, &(1..=100)).await;
     let relay = Relay::start(&fixture.throttled_settings());
 
+    // A page has five rows, so the round is past its first page at event 6. Move all rows physically then. Later, update, delete
+    // and reorder three arbitrary rows that the round has not reached yet.
     wait_for_event(&relay, 6).await;
     fixture.run_sql("CLUSTER outbox USING outbox_pkey").await;
     wait_for_event(&relay, 30).await;

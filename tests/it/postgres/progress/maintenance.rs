@@ -6,6 +6,11 @@
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
+//! duplicates. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its rows count as
+//! processed. `advance_xid_sql(n)` uses up transaction IDs until the server reaches `n`. `Refusal::from_run` runs a relay that
+//! must refuse to start. In a condition on the stored state, `registry` is the JSON that has one entry per table.
 
 use std::process::Command;
 
@@ -89,7 +94,8 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
         postgres_client("pg_dump").args(["-an", "pgoutbox", "-d", &url, "-f"]).arg(dump.path()),
     );
 
-    // The relay trusts state that a table rewrite has copied, but an earlier rewrite must not hide the restore.
+    // Both a rewrite and a restore give the state's rows a new `xmin`, and the relay accepts that only for a rewrite. Rewrite the
+    // table first, to check that the relay does not attribute the later restore to this rewrite.
     fixture
         .run_sql("ALTER TABLE pgoutbox.relay ALTER timeline TYPE bigint USING timeline + 0")
         .await;
@@ -194,8 +200,9 @@ async fn skipped_rows_of_another_server_stay_skipped_after_a_rewrite(
     expect_first_deliveries(&fixture.start_relay().await, &[3]).await
 }
 
-/// The skipped rows have the foreign transaction IDs 2000 and 2100. Event 3 is within their bounds by `xid`, order value
-/// and creation time, but must be sent, because this server has assigned its `xid`.
+/// The skipped events 1 and 2 have the `xid` values 2000 and 2100, as if restored from another server, and are then updated.
+/// Event 3 resembles them: its `xid` lies between theirs, it reuses the order value 1, and it has the same creation time.
+/// It must still be sent, because this server has assigned its `xid`. Event 4 is an ordinary new row that ends the test.
 async fn an_update_of_restored_rows_is_distinguished_from_an_insert(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -212,6 +219,7 @@ async fn an_update_of_restored_rows_is_distinguished_from_an_insert(
     expect_first_deliveries(&fixture.start_relay().await, &[3, 4]).await
 }
 
+/// Event 3 reuses the order value of a skipped row, so only its later creation time shows that the baseline does not cover it.
 async fn a_restarted_sequence_hides_no_row_without_an_xid(mut fixture: Fixture) -> ScenarioResult {
     init_skipping_two_rows(&mut fixture, "NULL").await;
     fixture.run_sql("TRUNCATE outbox RESTART IDENTITY").await;
@@ -240,6 +248,7 @@ async fn a_locked_tenant_delays_neither_the_start_of_shards_nor_other_tenants(se
         fixture.run_sql(&insert_event_sql("tenant_2.outbox", n)).await;
         let is_sent = || relays.iter().any(|relay| delivered_numbers(relay).contains(&n));
         wait_until("the other tenant's event", async || is_sent().then_some(())).await;
+        // A schema change makes the relay check the catalog before the next event. That check must not wait for the lock either.
         fixture.run_sql(&format!("ALTER TABLE tenant_2.outbox ADD note_{n} text")).await;
     }
 }

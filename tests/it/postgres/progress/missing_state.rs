@@ -4,6 +4,9 @@
 //!
 //! `scenarios!` runs each test with a new `Fixture`: a private server with an empty outbox, on which `init` has not run.
 //! Events are identified by the number that `insert_event` gives them.
+//!
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
+//! duplicates. `UNPUBLISH_OUTBOX` removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again.
 
 use serde_json::Value;
 
@@ -31,11 +34,12 @@ async fn unreadable_state_is_critical_only_if_delivery_stops(fixture: Fixture) -
         .await;
     expect_equal(&status["state"], "streaming")?;
     fixture.insert_event(2).await;
-    // The relay confirms one byte short of a position that it has not stored.
+    // The relay cannot store its position, so it confirms a tagged position, which is one byte before the end of the WAL.
     let confirmable = fixture.sql.lsn("SELECT pg_current_wal_flush_lsn() - 1").await;
     fixture.database.wait_confirmed(confirmable).await;
 
-    // After a schema change, the table's next row waits for a catalog check, which cannot complete without the state.
+    // After a schema change, the relay holds the table's next row until it has checked that the publication still covers the
+    // table. That check needs the stored state, so delivery now stops.
     fixture.run_sql("ALTER TABLE outbox ADD remark text").await;
     fixture.insert_event(3).await;
     let status = relay

@@ -9,6 +9,10 @@
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! Each test starts before `init` has run. `expect_first_deliveries` checks the delivered events, ignoring duplicates.
+//!
+//! `rows_left_after_clean` runs `pgoutbox clean`, for which all rows are old enough, and returns the numbers of the remaining
+//! events. `try_admin_command` returns whether a `pgoutbox` command succeeded, and its output. `code_spans` returns the parts of
+//! a text that are between backticks. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
 
 use serde_json::json;
 
@@ -138,13 +142,15 @@ async fn a_reset_row_is_polled_after_the_order_column_is_dropped(
 
     fixture.set_source_option("mode", "table");
     drop(relay);
-    // Drop the slot, because the relay would otherwise drain it first, and record the rows again before polling starts.
+    // The poller must find the rows still recorded by an order column that no longer exists. Drop the slot, because otherwise
+    // the relay would first stream what is left in the slot, and would update that record while doing so.
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND active)").await;
     fixture.run_sql("SELECT pg_drop_replication_slot('$name'); ALTER TABLE outbox DROP seq").await;
     fixture.admin_command(&["init"]);
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
+/// A second relay, which has no `mark` setting, must not delete the rows that the first relay has recorded.
 async fn a_relay_without_mark_keeps_the_rows_of_another(mut fixture: Fixture) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
     fixture.admin_command(&["init", "--existing", "skip"]);
@@ -156,7 +162,8 @@ async fn a_relay_without_mark_keeps_the_rows_of_another(mut fixture: Fixture) ->
 }
 
 /// Inserts the four usual events and 1,200 failed rows, which are too many to record by ID, and runs `init`.
-/// The failed rows get the payload 3, so that 1,201 rows have it.
+/// With event 3, that makes 1,201 rows besides event 2 that have another status. The failed rows also get the payload 3, because
+/// `rows_left_after_clean` parses each payload as a number.
 async fn init_with_many_failed_rows(fixture: &mut Fixture) {
     insert_rows_with_each_status(fixture).await;
     fixture.insert_filler_rows(1200).await;
@@ -226,6 +233,7 @@ async fn expect_reset_row_is_kept(fixture: Fixture, case: ResetCase) -> Scenario
         .wait_for_sql("EXISTS (SELECT FROM outbox WHERE payload = '6' AND status = 'SENT')")
         .await;
     let remaining = clean_until_deleted(&fixture, 6, "the streamed row to be deleted").await;
+    // Only the reset event 2 and the rows that still have another status may remain.
     expect_equal(&(remaining.contains(&2), remaining.len()), &(true, case.other_kept_rows + 1))?;
 
     // `check` reports the reset row, and its fix lets retention delete all rows.
