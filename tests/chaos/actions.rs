@@ -39,8 +39,8 @@ pub struct Action {
 }
 
 impl Action {
-    /// Returns whether the action may run while the relays use an earlier release. Released versions are known to lose
-    /// or reorder events under the other actions.
+    /// Returns whether the action may run while the relays use the binary of an earlier release, as they do in walks that test
+    /// upgrades. The other actions trigger known bugs of those releases, which lose or reorder events.
     pub fn suits_old_binary(&self) -> bool {
         ["processes", "writes", "releases"].contains(&self.group)
             || ["unrouted", "retry", "rolling_restart", "standby", "clean"].contains(&self.name)
@@ -59,6 +59,7 @@ macro_rules! actions {
     };
 }
 
+/// Every action with its weight. Each is documented at its function.
 pub static ACTIONS: &[Action] = actions![
     processes::kill 30,
     processes::freeze 25,

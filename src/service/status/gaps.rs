@@ -40,7 +40,7 @@ impl<'a> RankedGaps<'a> {
         ranked
     }
 
-    /// Ranks the gaps, without those that a running backfill is closing.
+    /// Ranks the gaps, without those that a running backfill is closing. A backfill is taken to close every gap that needs no operator.
     pub fn outside_backfill(monitor: &'a SlotReport) -> Self {
         if monitor.backfill.is_some() {
             Self::needing_operator(&monitor.gaps)

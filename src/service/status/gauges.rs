@@ -1,6 +1,9 @@
 //! Builds the gauges of `/metrics` from the relay's status and from the report of the *monitor*, the task that samples
 //! the database. The gauges are created for each scrape, so ages are current. A value of `None` means unknown, and its
-//! gauge then has no sample.
+//! gauge is then omitted from the response.
+//!
+//! An *alert metric* is a value that alert rules can check. Its [`MetricDefinition`] computes it for both the rules and the gauge.
+//! `one_if` converts a condition to a known value of 1 or 0. In a report, `looked_at` is the time of the last successful sample.
 
 use prometheus::{Error, GaugeVec, Opts};
 
@@ -101,7 +104,7 @@ fn relay_gauges(relay: &RelayStatus) -> Gauges {
             "build_info",
             "Always 1; the label gives the pgoutbox version",
             "version",
-            [(env!("CARGO_PKG_VERSION"), one_if(true))],
+            [(env!("CARGO_PKG_VERSION"), Some(1.0))],
         ),
         labeled_gauge("state", "1 for the current state", "state", State::NAMES.map(state)),
         gauge(
@@ -147,6 +150,7 @@ fn slot_gauges(monitor: &SlotReport) -> Gauges {
     let wal_status = |name| (name, one_if(slot.wal_status.as_deref() == Some(name)));
     let has_sample = monitor.lag.looked_at.is_some();
     let statuses = if has_sample { WAL_STATUSES.map(wal_status).to_vec() } else { Vec::new() };
+    // `decoding` maps the counters of `pg_stat_replication_slots` to their values, if they are known.
     let decoding = slot.decoding.iter().flatten();
     let decoding = decoding.map(|(counter, value)| (counter.as_str(), to_f64(Some(*value))));
     let sampled_flag = |is_set: bool| if has_sample { one_if(is_set) } else { None };
@@ -268,8 +272,10 @@ fn schedule_gauges(schedules: &[ScheduleStatus]) -> Gauges {
 
 fn receipt_gauges(monitor: &SlotReport, now: Timestamp) -> Gauges {
     let receipts = monitor.receipts.as_ref();
-    // Rows before the receipt horizon need no audit, so the later of the two times counts, or the only one that is known.
+    // The audit has checked the rows before `accounted_until`, and those before the receipt horizon need no check. So all rows up to
+    // the later of the two times are accounted for. If only one time is known, `max` returns it, because `None` sorts first.
     let accounted_until = receipts.and_then(|status| status.accounted_until.max(status.horizon));
+    // Each loss of receipts is recorded as one exemption, which excuses the affected rows from the audit.
     let exemptions = |cause: LossCause| {
         Some(receipts?.exemptions.iter().filter(|it| it.cause == cause).count() as f64)
     };

@@ -28,6 +28,7 @@ impl Headline {
         let relay = &status.relay;
         let (tone, text, fix) = match (status.problems.first(), &relay.state) {
             (Some(worst), _) => (worst.tone(), worst.cause.clone(), Some(worst.fix.clone())),
+            // The reason names the active instance, and the lock is "the slot", or "the lease" for Cassandra.
             (None, State::Standby { .. }) => (
                 Tone::Good,
                 format!(
@@ -94,6 +95,8 @@ mod tests {
             let report = SlotReport { slot: Some(slot), free_bytes, ..SlotReport::default() };
             WalUsage::of(&report).map(|it| (it.kept, it.limit, it.by))
         };
+        // The slot always retains 10 bytes. The limit is those 10 plus the smaller of `safe_wal_size` and the volume's free bytes,
+        // where a negative `safe_wal_size` counts as 0.
         assert_eq!(usage(slot(10, None), None), None);
         assert_eq!(usage(slot(10, Some(90)), None), Some((10, 100, "max_slot_wal_keep_size")));
         assert_eq!(usage(slot(10, Some(-5)), Some(7)), Some((10, 10, "max_slot_wal_keep_size")));

@@ -1,7 +1,8 @@
 //! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without any I/O.
 //!
 //! Each line has a label, a text and a *tone*, which is the severity that determines its color. `status.monitor` is the
-//! latest report of the task that samples the database.
+//! latest report of the task that samples the database. A *problem* is an entry of `status.problems`, the ranked list of what is
+//! wrong. Problems are printed near the top with their cause and fix, so later lines do not repeat them.
 
 mod parked;
 mod slot;
@@ -24,6 +25,7 @@ const MAX_LISTED_GAPS: usize = 5;
 /// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
 pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
     let mut lines = vec![relay_line(status)];
+    // These are the gaps that no running backfill is closing, the most urgent first.
     let ranked = RankedGaps::outside_backfill(&status.monitor);
     lines.push(state_line(status, &ranked));
     if let State::Standby { holder } = &status.relay.state {
@@ -123,7 +125,7 @@ fn gap_lines(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
 }
 
 fn receipt_lines(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
-    // Missing receipts are already listed as a problem.
+    // If the audit has found rows without a receipt ("unaccounted" rows), that is already listed as a problem, and replaces the summary.
     let summary = if status.unaccounted_rows_advice().is_none() { status.summary() } else { None };
     summary
         .into_iter()
@@ -149,9 +151,9 @@ fn event_rates_line(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
 fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
     let RelayStatus { window_events, window_bytes, .. } = status.relay;
     if window_events == 0 {
-        let drained =
-            describe_caught_up(status).map_or_else(String::new, |drained| format!("; {drained}"));
-        return StatusLine::new("unsettled", format!("none{drained}"));
+        let caught_up_note =
+            describe_caught_up(status).map_or_else(String::new, |note| format!("; {note}"));
+        return StatusLine::new("unsettled", format!("none{caught_up_note}"));
     }
     let events = counted(window_events, "event");
     let bytes = show_bytes(window_bytes as f64);
@@ -166,7 +168,7 @@ fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
 }
 
 /// Returns a note that everything up to the monitor's last sample is delivered, or `None` if events may remain.
-/// Operators wait for this note after they have stopped the application.
+/// An operator who has stopped the application waits for this note to know that its last events have been delivered.
 fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
     let StatusSnapshot { relay, monitor, .. } = status;
     let parked = &relay.parked;
@@ -195,11 +197,13 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
     else {
         return StatusLine::new(label, "nothing");
     };
+    // The sink and the destination are empty if routing has not determined them, as for an event that matches no route.
     let target = match (sink.as_str(), Destination::label(destination)) {
         ("", "") => String::new(),
         (sink, "") => format!(" for sink `{sink}`"),
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
     };
+    // `reason` says why the event cannot be delivered. Without one, the event is merely waiting for its acknowledgement.
     match reason {
         Some(_) if relay.outage_of(sink).is_some() => {
             StatusLine::new(label, format!("event `{event}`{target}: the sink is down"))
@@ -220,7 +224,7 @@ fn sink_lines(sink: &SinkStatus) -> Vec<StatusLine> {
         (false, false) => ("not connected, blocked", Tone::Bad),
     };
 
-    // A destination of `None` stands for the whole sink.
+    // A destination of `None` stands for the whole sink. While the whole sink is down, its open breakers are not worth a note.
     let breaker_note = |destination: Option<&str>| {
         let is_open = sink.outage().is_none()
             && open_breakers.iter().any(|breaker| breaker.destination.as_deref() == destination);

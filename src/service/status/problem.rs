@@ -92,6 +92,7 @@ pub struct ProblemTracker(Arc<Mutex<HashMap<ProblemKey, Timestamp>>>);
 impl ProblemTracker {
     /// Returns the problems in `status`, the most severe first. A problem that persists keeps its earliest start time.
     pub fn update(&self, status: &StatusSnapshot) -> Vec<Problem> {
+        // The diagnosis finds the problems that the relay's status and the latest sample of the database show directly.
         let diagnosis = Diagnosis::of(&status.relay, &status.monitor);
         // Each firing alert is attached to the problem that causes it, or else becomes a problem of its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
@@ -126,6 +127,7 @@ impl Problem {
         }
     }
 
+    /// Creates a problem from an [`Advice`], which is a cause together with its fix.
     fn from_advice(kind: ProblemKind, severity: Severity, advice: Advice, effect: &str) -> Self {
         Self::new(kind, severity, advice.cause, effect).with_fix(advice.fix)
     }

@@ -14,6 +14,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
 /// How long a relay counts as warming up after it first becomes active. A faulty sink reports its fault within this time.
+/// Until then, healthy delivery metrics do not resolve an alert from before a reload.
 const WARM_UP_SECONDS: f64 = 30.0;
 
 /// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock `time` is for display.
@@ -94,6 +95,7 @@ impl History {
         now: Moment,
     ) -> Readings {
         let delivered = relay.sinks.iter().map(|sink| sink.delivered).sum();
+        // The time since a delivery counts only while events wait. Passing `None` to `seconds_unchanged` resets it.
         let delivered = (relay.undelivered() > 0).then_some(delivered);
 
         // A relay on standby has no position of its own.
@@ -109,6 +111,7 @@ impl History {
         }
         let has_just_started =
             self.first_active_at.is_none_or(|at| now.seconds_since(at) < WARM_UP_SECONDS);
+        // A streaming or standby relay without undelivered events has no delivery that could still fail, so it needs no warm-up.
         let is_idle = relay.state.is_ready() && relay.undelivered() == 0;
 
         Readings {

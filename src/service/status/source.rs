@@ -11,7 +11,7 @@ use crate::postgres::client::Settings;
 pub struct SourceIdentity {
     /// The database as `host:port/dbname`, without credentials. It is `None` if the URL cannot be parsed.
     pub database: Option<String>,
-    /// The value of `source.postgres.slot`, which also names a polling relay and a set of shards.
+    /// The value of `source.postgres.slot`. A polling relay has no slot, but stores its state under this name.
     pub slot: Option<String>,
 }
 
@@ -23,6 +23,7 @@ impl SourceIdentity {
         let settings = Settings::parse(source.url.expose(), password).ok();
         Some(Self {
             database: settings.map(|settings| settings.to_string()),
+            // `set_name` is the slot's name as configured, without the suffix that each shard appends. Unsharded relays have it too.
             slot: source.sharding.set_name.clone(),
         })
     }

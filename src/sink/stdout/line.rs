@@ -11,7 +11,7 @@ use crate::routing::{ContentKind, Destination, Headers, RoutedEvent};
 /// An event that serializes as one JSON object, without a trailing newline.
 ///
 /// A field that is not valid UTF-8 is written in base64, and `_base64` is appended to its name. A binary payload, as from a
-/// `bytea` column, is always written that way, so that a consumer need not guess.
+/// `bytea` column, is written that way even if it happens to be valid UTF-8, so that consumers always find it in one field.
 pub struct JsonLine<'a>(pub &'a RoutedEvent);
 
 impl Serialize for JsonLine<'_> {
@@ -19,9 +19,10 @@ impl Serialize for JsonLine<'_> {
         let Self(event) = self;
         let mut line = serializer.serialize_map(None)?;
         text_entry(&mut line, "id", Some(&event.id))?;
-        text_entry(&mut line, "aggregate_type", event.event.text(Role::AggregateType))?;
-        text_entry(&mut line, "aggregate_id", event.event.text(Role::AggregateId))?;
-        text_entry(&mut line, "event_type", event.event.text(Role::EventType))?;
+        let outbox_row = &event.event;
+        text_entry(&mut line, "aggregate_type", outbox_row.text(Role::AggregateType))?;
+        text_entry(&mut line, "aggregate_id", outbox_row.text(Role::AggregateId))?;
+        text_entry(&mut line, "event_type", outbox_row.text(Role::EventType))?;
 
         match &event.destination {
             Destination::Topic(topic) => {

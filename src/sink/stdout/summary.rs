@@ -21,12 +21,14 @@ const MAX_PAYLOAD_BYTES: usize = 4096;
 /// Returns the event's summary, truncated to `columns` characters and followed by a newline.
 pub(super) fn summary_line(event: &RoutedEvent, columns: usize) -> String {
     let timestamp = Timestamp::from_micros(event.transaction.commit_time_micros).to_string();
+    // The timestamp has the form `2026-01-02T03:04:05.000006Z`.
     let time = match timestamp.split_once('T') {
         Some((_date, time)) => time.get(..TIME_OF_DAY_LEN).unwrap_or(time),
         None => timestamp.as_str(),
     };
 
-    let text = |role| event.event.text(role).map(String::from_utf8_lossy);
+    let outbox_row = &event.event;
+    let text = |role| outbox_row.text(role).map(String::from_utf8_lossy);
     let parts = [text(Role::AggregateType), text(Role::AggregateId)];
     let aggregate = parts.into_iter().flatten().collect::<Vec<Cow<'_, str>>>().join("/");
     let event_type = text(Role::EventType).unwrap_or_default();

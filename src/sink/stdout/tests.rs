@@ -1,4 +1,7 @@
 //! Tests the output formats of the stdout sink, and its behavior when the pipe is blocked or closed.
+//!
+//! `enqueue` returns false if the sink's queue is full. A writer thread takes the queued events and writes them in one chunk, at
+//! the latest after `end_batch`. It then acknowledges each event by its `DeliveryId`, with a report in the mailbox.
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -13,6 +16,9 @@ const UUID: u32 = 2950;
 const TEXT: u32 = 25;
 const JSONB: u32 = 3802;
 const BYTEA: u32 = 17;
+
+/// The sink writes all events in one order, so their lane does not matter.
+const ANY_LANE: Lane = Lane(0);
 
 /// Builds an event of order 42 that has no event type, and was committed at 2026-01-02 03:04:05.000006 UTC.
 fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
@@ -52,7 +58,7 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
         partition: None,
         headers: Headers {
             names: ["id".into(), "eventType".into()].into(),
-            // Each value has the index of its name.
+            // Each entry is an index into `names`, and that header's value.
             values: smallvec![(0, Some(Bytes::from_static(b"7b0f"))), (1, None)],
         },
         event: OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(row) },
@@ -130,13 +136,15 @@ fn a_json_line_has_every_field_in_the_documented_order() {
 #[test]
 fn a_terminal_summary_is_truncated_and_escapes_control_characters() {
     let shown = |event, terminal_width| summary_line(&event, terminal_width);
-    let whole = shown(event(JSONB, Some(br#"{"total": 1}"#)), 200);
+    let wide_terminal = 200;
+    let whole = shown(event(JSONB, Some(br#"{"total": 1}"#)), wide_terminal);
     assert_eq!(whole, "03:04:05.000                     order/42           {\"total\": 1}\n");
+    // The payload starts after 52 columns, so a width of 58 leaves room for five of its characters and the ellipsis.
     let cut = shown(event(JSONB, Some(br#"{"total": 1}"#)), 58);
     assert_eq!(cut, "03:04:05.000                     order/42           {\"tot…\n");
-    assert!(shown(event(BYTEA, Some(b"\x1b[2J")), 200).ends_with(" 4B of binary data\n"));
-    assert!(shown(event(JSONB, Some(b"\"\x1b[2J\n")), 200).ends_with(" \"\\u001b[2J\n"));
-    assert!(shown(event(JSONB, None), 200).ends_with(" null\n"));
+    assert!(shown(event(BYTEA, Some(b"\x1b[2J")), wide_terminal).ends_with(" 4B of binary data\n"));
+    assert!(shown(event(JSONB, Some(b"\"\x1b[2J\n")), wide_terminal).ends_with(" \"\\u001b[2J\n"));
+    assert!(shown(event(JSONB, None), wide_terminal).ends_with(" null\n"));
 }
 
 #[test]
@@ -160,7 +168,7 @@ async fn lines_are_written_in_order_and_then_acknowledged() {
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     for (id, payload) in [(0, b"a"), (1, b"b"), (2, b"c")] {
-        assert!(sink.enqueue(DeliveryId(id), Lane(0), &event(JSONB, Some(payload))));
+        assert!(sink.enqueue(DeliveryId(id), ANY_LANE, &event(JSONB, Some(payload))));
     }
     sink.end_batch();
 
@@ -183,7 +191,7 @@ async fn a_blocked_pipe_applies_backpressure_until_it_is_read() {
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     let large = event(JSONB, Some(&[b'x'; 100_000]));
     let mut enqueue_until_full =
-        || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), Lane(0), &large)).count();
+        || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), ANY_LANE, &large)).count();
     // The sink sends this report when its full queue accepts events again.
     let is_room = |report: &Report| matches!(report, Report::Room);
 
@@ -206,9 +214,10 @@ async fn a_closed_pipe_blocks_the_sink_and_acknowledges_nothing() {
     drop(permits);
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
-    sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
+    sink.enqueue(DeliveryId(0), ANY_LANE, &event(JSONB, None));
     sink.end_batch();
     let reports = reports_until(&mailbox, |_| true).await;
+    // Without a destination, the whole sink is blocked. The class `Definite` means that retrying cannot help.
     let [Report::Blocked { destination: None, failure }] = &reports[..] else {
         panic!("{reports:?}")
     };
@@ -222,7 +231,7 @@ async fn a_closed_pipe_blocks_the_sink_and_acknowledges_nothing() {
 async fn stopping_writes_the_enqueued_events() {
     let (gate, permits, chunks) = GatedPipe::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
-    sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
+    sink.enqueue(DeliveryId(0), ANY_LANE, &event(JSONB, None));
     permits.send(()).unwrap();
     Box::new(sink).stop(Duration::from_secs(60)).await;
     assert!(chunks.try_recv().is_ok());
@@ -232,7 +241,7 @@ async fn stopping_writes_the_enqueued_events() {
 async fn stopping_does_not_wait_for_a_reader_beyond_the_grace_period() {
     let (gate, permits, _chunks) = GatedPipe::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
-    sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
+    sink.enqueue(DeliveryId(0), ANY_LANE, &event(JSONB, None));
     let began = tokio::time::Instant::now();
     let grace = Duration::from_secs(60);
     tokio::time::timeout(grace * 2, Box::new(sink).stop(grace)).await.expect("the stop hangs");

@@ -2,7 +2,7 @@
 //! how those are read.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! possible. `execute_unless_locked` returns false if its statement ran into a lock timeout or a deadlock.
 
 use rand::Rng;
 
@@ -23,12 +23,13 @@ pub fn bulk_job(walk: &mut Walk, _: usize) -> Result<bool> {
     // A `Batch` has the SQL that writes some events, and the numbers by which the test tracks them.
     let mut maybe_events =
         || if walk.rng.random_bool(0.3) { walk.random_batch() } else { Batch::default() };
-    let undone = maybe_events().sql;
+    // The events of the first batch are rolled back, so their numbers are not kept. They must never be delivered.
+    let rolled_back_sql = maybe_events().sql;
     let Batch { sql, events } = maybe_events();
-    let rollback = if undone.is_empty() {
+    let rollback = if rolled_back_sql.is_empty() {
         String::new()
     } else {
-        format!("SAVEPOINT a; {undone} {BULK_INSERT} ROLLBACK TO a;")
+        format!("SAVEPOINT a; {rolled_back_sql} {BULK_INSERT} ROLLBACK TO a;")
     };
     leave_transaction_open(walk, Batch { sql: format!("{BULK_INSERT} {rollback} {sql}"), events })
 }

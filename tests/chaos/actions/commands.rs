@@ -1,7 +1,8 @@
 //! Defines chaos actions that run commands at arbitrary moments. They may fail or be interrupted, but must lose no event.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible.
+//! possible. The walk's *scenario* is its fixed setup, and `walk.totals.add(section, name, count)` adds to a counter in the
+//! final report. Events are identified by their number.
 
 use rand::Rng;
 
@@ -33,15 +34,16 @@ pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Runs `clean` so that every row is old enough to be deleted. A scenario with retention backdates its rows by 10 min.
+/// Runs `clean` with a `--keep` so short that every row is old enough to be deleted. If the scenario has background retention,
+/// rows get a creation time 10 minutes in the past, so one minute is short enough.
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // The deletions can justify that a running resend leaves keys incomplete.
+    // `clean` may delete rows that a running resend has yet to send. Tell the walk's checks to accept the resulting incomplete keys.
     walk.record_resend_disturbance(&Disturbance::Cleanup);
     let keep = if walk.scenario.retention { "1m" } else { "1ms" };
     walk.run_interruptible_command(relay, &["clean", "--keep", keep])
 }
 
-/// Starts a resend for the key of the newest event that has a row.
+/// Starts a resend for the key of the newest event that has a row. Logical messages and rows that their writer deleted do not count.
 pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(event) = walk.events.iter().rfind(|event| event.has_row()) else { return Ok(false) };
     let key = event.key.clone();
@@ -56,12 +58,14 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
 
     walk.end_all_faults()?;
+    // Vary how much the relay has delivered when `drop` runs, and whether it is still running.
     pause_ms(walk.rng.random_range(0..800));
     if walk.rng.random_bool(0.7) {
         walk.stop(relay);
     }
 
-    // The check records which events were skipped, before `drop` deletes that information.
+    // As a side effect, this check reads from the database which events were skipped. It must run before `drop` deletes that record,
+    // or those events would look lost.
     walk.check_invariants()?;
     let still_scheduled = walk.still_scheduled()?;
     let limit = walk.random_command_timeout_ms();
@@ -70,6 +74,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
         // The time limit killed the command, so run it again to its end.
         output = walk.run_command(relay, &["drop"], LONG_TIMEOUT_MS)?;
     }
+    // `drop` has refused or failed, which is allowed, so the relay remains.
     if output.code != Some(0) {
         return Ok(true);
     }
@@ -83,6 +88,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     let waiting =
         undelivered.extract_if(.., |(_, number)| still_scheduled.contains(number)).count();
     walk.totals.add("exempt from the check of `drop`", "still in the schedule table", waiting);
+    // With this message, `drop` has kept the slot, so the events that are still in it were not discarded.
     if output.text.contains("another client created it") && drop_adopted_slot(walk, relay)? {
         walk.totals.add(
             "exempt from the check of `drop`",
@@ -103,11 +109,13 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Removes a slot that `drop` has kept, and returns whether it still held events.
 ///
 /// If `init` is interrupted between creating the slot and storing the relay's state, the next `init`
-/// adopts that slot as another client's. `drop` then keeps it, with its events, unless it is named.
+/// *adopts* the slot: it uses it, but records that another client created it. `drop` keeps such a slot, with its events,
+/// unless `--slot` names it.
 fn drop_adopted_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut held_events = false;
     for slot in walk.slots(relay) {
         let output = walk.run_command(relay, &["drop", "--slot", &slot], LONG_TIMEOUT_MS)?;
+        // Without `--force`, the command refuses to drop a slot that still has events "to deliver".
         if output.code != Some(0) && output.text.contains("to deliver") {
             held_events = true;
         }

@@ -13,11 +13,13 @@ use crate::faults::Fault;
 use crate::ledger::Kind;
 use crate::walk::Walk;
 
-/// Adds latency to the proxy in front of the relay's sink. A *link* identifies a proxy, and a sink's link is its index.
+/// Adds latency to the TCP proxy in front of the relay's sink. The walk calls its proxies *links*, and numbers them so that
+/// the link of a sink has the same index as the sink.
 pub fn slow_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
     let link = walk.relays[relay].sink;
     let delay_ms = walk.rng.random_range(50..400);
     walk.link_proxy(link).slow_down(Duration::from_millis(delay_ms));
+    // The walk ends the fault a few steps later. `Stalled` covers both slow and stopped links.
     walk.keep_fault_active(Fault::Stalled { link });
     Ok(true)
 }
@@ -33,6 +35,7 @@ pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Makes the relay's webhook fail or hang at every attempt for about half or all of the events, which blocks their keys.
 pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
+    // One in this many events fails.
     let one_in = walk.rng.random_range(1..=2);
     // `HANG` is a pseudo-status with which the webhook does not answer.
     let status = [500, 503, HANG][walk.rng.random_range(0..3)];
@@ -49,7 +52,8 @@ pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
 fn write_while_degraded(walk: &mut Walk, sink: usize) -> Result<bool> {
     walk.keep_fault_active(Fault::Degraded { sink });
     if let Some(table) = walk.pick_any_table() {
-        walk.write_to(Some(table), Kind::Plain, 8)?;
+        // `Plain` events are ordinary, deliverable rows.
+        walk.write_to(Some(table), Kind::Plain, /* count */ 8)?;
     }
     Ok(true)
 }

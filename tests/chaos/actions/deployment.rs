@@ -2,8 +2,7 @@
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
-//! delivered or skipped. An *exposure* records that events may be read from a table or miss the slot, which exempts
-//! some from the checks of order or delivery. Without a table, it applies to all events.
+//! delivered or skipped. The walk's *scenario* is its fixed setup. The relay with the index N is named `rN`.
 
 use rand::Rng;
 
@@ -14,7 +13,8 @@ use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Initializes and starts a relay for all tables. `sink` is 0 or 1, and `sends_existing` selects `init --existing send`.
+    /// Initializes and starts a relay for all tables. `polls` selects polling instead of WAL mode, and `sink` is the index of one of
+    /// the walk's two sinks. With `sends_existing`, the relay also delivers the rows that are already in the tables.
     pub fn add_relay(&mut self, polls: bool, sink: usize, sends_existing: bool) -> Result {
         // Creating a slot waits for open transactions.
         self.end_all_faults()?;
@@ -32,18 +32,21 @@ impl Walk<'_> {
             ..Relay::default()
         });
 
+        // In this scenario, the relay uses an existing `FOR ALL TABLES` publication. Shards cannot, because each needs a row filter.
         if self.scenario.database.all_tables && shards == 1 {
             self.execute_unless_locked(&format!(
                 "CREATE PUBLICATION r{relay} FOR ALL TABLES WITH (publish_via_partition_root)"
             ))?;
         }
-        self.init_new_tables(relay, &Vec::from_iter(0..self.tables.len()), sends_existing)?;
+        let all_table_indexes = Vec::from_iter(0..self.tables.len());
+        self.init_new_tables(relay, &all_table_indexes, sends_existing)?;
         // Commit a random batch of events before the relay starts.
         self.write()?;
         self.start_missing_instances(relay)
     }
 
-    /// Applies a changed configuration now, or leaves it to the next restart. Returns true, so that an action can end with it.
+    /// Applies a changed configuration by a restart, a rolling restart or a reload, or in one of seven cases leaves it to the next
+    /// restart. It always returns true, which the calling action passes on to say that it was possible.
     pub fn deploy_config(&mut self, relay: usize) -> Result<bool> {
         match self.rng.random_range(0..7) {
             0 | 1 => self.restart(relay)?,
@@ -78,14 +81,18 @@ pub fn move_route(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Switches between WAL mode and polling. Only a switch to WAL mode requires `init`.
 pub fn switch_mode(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // This adds the columns that polling needs to all tables, and returns false after a lock timeout.
     if !walk.make_pollable()? {
         return Ok(false);
     }
     walk.relays[relay].polls = !walk.relays[relay].polls;
     walk.relays[relay].has_only_polled = false;
+    // Around the switch, events of any table may miss the slot and be read from the table instead. Tell the walk's checks, so that
+    // they excuse the events whose order or delivery such a read cannot guarantee.
     walk.record_exposure(relay, /* table */ None, Exposure::Gap);
-    if !walk.relays[relay].polls || walk.rng.random() {
-        walk.init(relay, &[])?;
+    let needs_init = !walk.relays[relay].polls;
+    if needs_init || walk.rng.random() {
+        walk.init(relay, /* flags */ &[])?;
     }
     walk.deploy_config(relay)
 }
@@ -104,7 +111,8 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
         if instance.reload(&config)? {
             signalled = true;
         }
-        // The instance may reject the reload. Forgetting its configuration makes the next settle point restart it.
+        // The instance may reject the reload, so it is unknown which configuration it now runs. `Null` differs from every real
+        // configuration, which makes the next settle point restart the instance.
         if instance.config != config {
             instance.config = serde_json::Value::Null;
         }

@@ -2,10 +2,9 @@
 //! operator, and do not redeliver most of the table.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
-//! possible. An *exposure* records that events may be read from a table or miss the slot, which exempts some from the
-//! checks of order or delivery. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
+//! possible. The walk's *scenario* is its fixed setup. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 //!
-//! `Walk::run_harmless_action` lets the relays settle, runs a closure, and checks that it was harmless.
+//! `Walk::run_harmless_action` waits until the relays have delivered everything, runs a closure, and checks that it was harmless.
 //! `execute_unless_locked` returns false after a lock timeout or a deadlock. Tables are identified by their index.
 
 use std::thread;
@@ -47,6 +46,7 @@ pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
         ))?;
         let tables = tables.concat();
 
+        // Only the oldest test server has the extension `pg_repack`. A newer one uses `REPACK` if it has that command.
         if is_online && walk.server.cluster.version == Version::Oldest {
             return pg_repack(walk, &tables);
         }
@@ -79,7 +79,7 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
     if !status.is_some_and(|status| status.success()) {
         return Err("pg_repack failed or waits for a relay; see pg_repack.log".into());
     }
-    // The newest server does not have the extension, so `pg_upgrade` would fail.
+    // A later action may run `pg_upgrade`, which would fail if the extension remained, because the newest server lacks it.
     walk.sql.execute("DROP EXTENSION pg_repack CASCADE")?;
     Ok(true)
 }
@@ -90,6 +90,7 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.run_harmless_action(table, |walk| {
         let writer = walk.server.connect()?;
         let migration = walk.server.connect()?;
+        // The writer inserts three ordinary events, and keeps its transaction open.
         let mut batch = Batch::default();
         for _ in 0..3 {
             walk.append(&mut batch, Some(table), Kind::Plain);
@@ -99,6 +100,7 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
         }
 
         let name = &walk.tables[table].name;
+        // `note` is a spare integer column of every test table. The `USING` expression forces a rewrite even if it is a `bigint` already.
         let alter = format!("ALTER TABLE {name} ALTER note TYPE bigint USING note + 1");
         let rewritten = thread::scope(|scope| -> Result<bool> {
             let sql = format!("BEGIN; SET LOCAL lock_timeout = '10s'; {alter}");
@@ -138,7 +140,8 @@ fn await_lock_wait(sql: &SqlSession, condition: &str) -> Result {
 
 /// Copies an outbox to a table that is dropped again. Only a `FOR ALL TABLES` publication streams its rows.
 pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
-    // The relay cannot tell the copy from a dropped inheritance child, and halts as docs/edge-cases.md says.
+    // If such a publication streams the copy and an outbox has inheritance children, the relay cannot tell the dropped copy from a
+    // dropped child. It then halts by design (docs/edge-cases.md), so the action would not be harmless.
     let has_children = walk.tables.iter().any(|it| it.shape.layout == Layout::Inherited);
     if walk.scenario.database.all_tables && has_children {
         return Ok(false);
@@ -182,7 +185,9 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
         }
 
         walk.tables[table].shape.layout = Layout::Partitioned;
-        walk.tables[table].children = 1;
+        // The old table is now the default partition, which `children` does not count. The conversion has created one other partition.
+walk.tables[table].children = 1;
+// The relays may backfill the new table. Tell the walk's checks to excuse the events whose order a backfill cannot guarantee.
         for relay in walk.live_relays() {
             walk.record_exposure(relay, Some(table), Exposure::TableRead);
         }
@@ -194,14 +199,15 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
 /// a new table, but must not redeliver its rows.
 pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     const PARTITION: &str = "tenant_detached.outbox";
-    let is_polled = walk.relays.iter().all(|it| it.dropped || it.has_only_polled);
-    let suits = |table: &Table| {
+    let all_relays_only_poll = walk.relays.iter().all(|it| it.dropped || it.has_only_polled);
+    let is_candidate = |table: &Table| {
         let is_partitioned = table.shape.layout == Layout::Partitioned && table.children > 0;
-        is_polled && table.is_tenant() && is_partitioned && table.shape.mark == StatusColumn::None
+        let has_status_column = table.shape.mark != StatusColumn::None;
+        all_relays_only_poll && table.is_tenant() && is_partitioned && !has_status_column
     };
-    let Some(table) = walk.pick_table(suits) else { return Ok(false) };
+    let Some(table) = walk.pick_table(is_candidate) else { return Ok(false) };
 
-    // Give the newest partition a tenant's name.
+    // Give the newest partition a tenant's name. Partitions are numbered from 1, so its number is their count, `children`.
     let name = walk.tables[table].name.clone();
     let child = walk.tables[table].child_name(walk.tables[table].children);
     if !walk.execute_unless_locked(&format!(
@@ -214,7 +220,7 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     let migration = walk.server.connect_as_application()?;
     let mut deliveries_before = Vec::new();
     walk.run_harmless_action(table, |walk| {
-        // Each event's number is encoded in its event type.
+        // Note how often the partition's events have been delivered so far. The walk identifies an event by a number in its event type.
         let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
         deliveries_before = walk
             .delivery_counts(rows.iter().filter_map(|row| Event::number_from_event_type(&row[0])));

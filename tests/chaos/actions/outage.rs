@@ -3,6 +3,9 @@
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
 //! delivered or skipped.
+//!
+//! Events are identified by their number, and `Kind::Plain` is an ordinary, deliverable row.
+//! `walk.totals.add(section, name, count)` adds to a counter in the final report.
 
 use rand::Rng;
 
@@ -25,7 +28,7 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     // The second sink has no route, but stays available. Without it, the outage would be total, and nothing would be parked.
     walk.relays[relay].keeps_unused_sink = true;
     walk.relays[relay].window = Some(WINDOW_EVENTS / usize::from(walk.relays[relay].shards));
-    // This deploys the configuration, and leaves nothing in flight that the broker could have received.
+    // This deploys the configuration, and delivers all earlier events, so that none is in flight when the outage begins.
     walk.run_settle_point()?;
 
     let sink = walk.relays[relay].sink;
@@ -34,12 +37,14 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let written = park_and_skip(walk, relay, table)?;
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
+    // Restore the default window in the configuration, but do not deploy it yet. A restart would discard any stale copies of the events
+    // that the Kafka client still holds, and so hide the duplicates that this action looks for.
     walk.relays[relay].window = None;
     // Each entry identifies an event of this relay, and gives the number of deliveries that it is allowed.
     let one_delivery_each =
         written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
-    // The default window is not deployed until the events have arrived: a restart would discard what the Kafka client holds.
     walk.await_delivery()?;
+    // Deliver one more event, so that late duplicates have time to arrive before the deliveries are counted.
     walk.write_to(Some(table), Kind::Plain, /* count */ 1)?;
     walk.await_delivery()?;
     walk.read_all_deliveries()?;
@@ -71,8 +76,9 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
     let mut parked = Vec::new();
     // A Kafka sink counts as unreachable after 10 to 20 s.
     wait_up_to_seconds(30, || {
-        let all = walk.read_parked_events()?;
-        parked = batch.events.iter().copied().filter(|&n| all.contains_key(&(relay, n))).collect();
+        let parked_by_all_relays = walk.read_parked_events()?;
+        let is_parked = |number: &usize| parked_by_all_relays.contains_key(&(relay, *number));
+        parked = batch.events.iter().copied().filter(is_parked).collect();
         Ok(2 * parked.len() > OUTAGE_EVENTS)
     })?;
     walk.log_detail(format!("{} of events {:?} are parked", parked.len(), batch.events));
@@ -83,13 +89,13 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
     {
         let skipped = walk.skip_event(relay, number, LONG_TIMEOUT_MS)?;
         walk.totals.add("sink outages", "events skipped", skipped.into());
-        // Reading the parked events records the skip.
+        // As a side effect, this read tells the walk that the event was skipped, so that it no longer expects a delivery.
         walk.read_parked_events()?;
     }
     Ok(batch.events)
 }
 
-/// Polls until `is_done` or the time is up. A timeout is no error: the action continues, and the totals show its effect.
+/// Polls until `is_done` or the time is up. A timeout is no error, so a caller that depends on the condition must check it again.
 pub fn wait_up_to_seconds(seconds: u32, mut is_done: impl FnMut() -> Result<bool>) -> Result {
     for _ in 0..seconds * 10 {
         if is_done()? {

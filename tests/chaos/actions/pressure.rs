@@ -22,11 +22,11 @@ use crate::writer::KEYS_PER_SOURCE;
 const WRITE_UNRELATED_WAL: &str =
     "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
-/// Each transaction of a backlog has keys of its own. That makes about 115 keys, which are more than the relay loads
-/// from the parked table at once.
+/// Each transaction of a backlog spreads its 8 events randomly over 4 new keys (`KEYS_PER_SOURCE`). The backlog thus uses about
+/// 115 of 32 × 4 keys, which are more than the relay loads from the parked table at once.
 const BACKLOG_TRANSACTIONS: usize = 32;
 const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
-/// The rate limit of all shards together, at which the catch-up takes about 4 s.
+/// The rate limit of all shards together. The *catch-up*, the delivery of the backlog's 256 events, then takes about 4 s.
 const CATCH_UP_EVENTS_PER_SECOND: usize = 60;
 
 /// Exceeds the WAL budget during a sink outage, and checks that the slot advances without a broker. The walk then
@@ -35,6 +35,7 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.relays[relay].polls {
         return Ok(false);
     }
+    // The short waits apply only to a new process, so stop the relay. The settle point starts it again.
     walk.stop(relay);
     walk.relays[relay].has_short_waits = true;
     walk.run_settle_point()?;
@@ -100,11 +101,11 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
     for _ in 0..BACKLOG_TRANSACTIONS {
-        // Retiring the current keys makes the next events use new ones.
+        // Events go to the `KEYS_PER_SOURCE` keys that follow the retired ones, so this switches to a new set of keys.
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
-    // The relay may spend only a tenth of the outage's WAL on parking, so this backlog needs extra WAL.
+    // Parking writes WAL too, so the relay limits it to a tenth of all WAL written. Write 4 MiB more, so that the whole backlog fits.
     walk.sql.execute(&format!("{WRITE_UNRELATED_WAL}; {WRITE_UNRELATED_WAL}"))?;
     force_parking_by_wal_pressure(walk, relay)
 }
@@ -176,7 +177,7 @@ fn reload_or_kill(walk: &mut Walk, relay: usize) -> Result {
 /// Makes PostgreSQL invalidate the slots through `max_slot_wal_keep_size`. A relay recovers automatically if its
 /// tables allow that. Otherwise the walk later runs `recover`.
 pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // A checkpoint waits for the walsender of a frozen relay.
+    // End the faults first, because the checkpoint below would wait for the walsender of a relay that is paused with SIGSTOP.
     walk.end_all_faults()?;
 
     let set_wal_limit = |walk: &Walk, size: &str| {
@@ -187,19 +188,22 @@ pub fn invalidate_slots(walk: &mut Walk, relay: usize) -> Result<bool> {
     for _ in 0..3 {
         walk.write()?;
     }
+    // Give the server time to apply the limit. Then move the WAL past it, so that the checkpoint invalidates the slots that lag.
     pause_ms(100);
     walk.sql.execute(&format!(
         "{WRITE_UNRELATED_WAL}; SELECT pg_switch_wal(); {WRITE_UNRELATED_WAL}; CHECKPOINT"
     ))?;
-    set_wal_limit(walk, "-1")?;
+    let unlimited = "-1";
+    set_wal_limit(walk, unlimited)?;
 
+    // Tell the walk's checks not to expect the events that existed only in a lost slot.
     for relay in walk.live_relays() {
         walk.record_slot_loss(relay);
     }
     walk.write()?;
     pause_ms(walk.rng.random_range(0..1500));
 
-    // A relay records an automatic recovery as JSON in the column `polled`.
+    // Despite its name, the column `polled` holds the stored state of every relay, as JSON. An automatic recovery adds `was_invalidated`.
     let recovered =
         walk.sql.rows("SELECT 1 FROM pgoutbox.relay WHERE polled LIKE '%was_invalidated%'")?;
     walk.totals.add("WAL pressure", "relays that have recovered a slot", recovered.len());

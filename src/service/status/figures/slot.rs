@@ -6,7 +6,15 @@
 //!
 //! `readings.monitor` is the monitor's latest report. `readings.sample()` is the same report, but `None` before the first
 //! one and while the monitor fails. A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
-//! `managed` service that hosts the server, such as Amazon RDS.
+//! `managed` service that hosts the server, such as Amazon RDS. The remedy `limit_wal` advises setting `max_slot_wal_keep_size`,
+//! and `retain_more_wal` advises raising it.
+//!
+//! The definitions use these shared helpers:
+//!
+//! - `measured_value` leaves the value unchanged, and `one_if` converts a condition to 1 or 0.
+//! - `no_symptom` is for an alert that its cause describes fully. `explain_delay` adds the oldest unsettled event to a headline.
+//! - `Relation::new` takes the possible causes and the effect.
+//! - `stream_name` names the slot for a message.
 
 use super::relation::{LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -45,6 +53,7 @@ pub(super) const SLOT_LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.lag.lag_seconds,
     value_for_rules: zero_without_slot,
     symptom: |readings, formatted_value| {
+        // The monitor counts unprocessed rows only for a polling relay.
         let is_polling = readings.monitor.unsent_events.is_some();
         let headline = if is_polling {
             format!("the oldest unpublished row was written {formatted_value} ago")
@@ -222,6 +231,7 @@ pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefiniti
     value_for_rules: measured_value,
     symptom: |readings, _| {
         let slot = readings.relay.stream_name();
+        // The list has a cause and a fix for each standby server without a valid copy of the slot. The first becomes the headline.
         let standby = Explanation::from_advice_list(readings.monitor.unsynchronized_standbys())?;
         let headline = format!("{slot} would not survive a promotion: {}", standby.headline);
         Some(Explanation { headline, ..standby })
@@ -229,6 +239,7 @@ pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefiniti
     relation: Relation::new(&[], "delivery stops after a failover"),
 };
 
+/// Counts the other hosts in the database URL that are also primaries of this cluster, as after a split brain.
 pub(super) const OTHER_PRIMARIES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.other_primaries().len() as f64),
     value_for_rules: measured_value,
@@ -240,6 +251,7 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
     value: |readings| one_if(readings.sample().is_some()),
     value_for_rules: |readings, value| {
         let lag = &readings.monitor.lag;
+        // Until the monitor's first sample has either succeeded (`looked_at`) or failed, it is unknown whether the monitor works.
         let is_starting = lag.looked_at.is_none() && lag.failure.is_none();
         if is_starting { None } else { value }
     },
@@ -285,7 +297,8 @@ fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
     sample.holding.first().map_or(0.0, |oldest| oldest.age_seconds)
 }
 
-/// Describes what the slot retains. The details give the state of the WAL budget, and what the forecast of WAL growth omits.
+/// Builds the text of an alert about what the slot retains. The details give the state of the WAL budget, unless it is `Idle`
+/// because there is no outage. They also say what the monitor's forecasts could not take into account, such as the archiver.
 fn explain_retained_wal(
     readings: &Readings,
     headline: String,

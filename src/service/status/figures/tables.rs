@@ -5,6 +5,8 @@
 //! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
 //! that can cause it, and its effect on delivery.
 //! `measured_value` leaves the value unchanged, and `no_symptom` is for an alert that its cause describes fully.
+//! `one_if` converts a condition to 1 or 0, and `explain_delay` adds the oldest unsettled event to a headline. `Relation::new`
+//! takes the possible causes and the effect, and `Relation::DELAY` has the usual causes of late delivery.
 //!
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails.
@@ -26,7 +28,8 @@ pub(super) const UNSENT_EVENTS: MetricDefinition = MetricDefinition {
     relation: Relation::DELAY,
 };
 
-/// Applies only to Cassandra, whose relay has a consumer group instead of a slot, and reads rows after a configured delay.
+/// Measures how far a Cassandra relay's group is behind, beyond the configured delay after which it reads a row.
+/// A PostgreSQL relay has no group, and no value for this metric.
 pub(super) const LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| {
         let is_cassandra = readings.relay.group.is_some();
@@ -93,7 +96,10 @@ pub(super) const MANUAL_TABLE_GAPS: MetricDefinition = MetricDefinition {
 
 /// Counts the ordering keys for which a resend may have delivered old events but not the newest one.
 pub(super) const INCOMPLETE_KEYS: MetricDefinition = MetricDefinition {
-    value: |readings| Some(readings.sample()?.incomplete_keys.0.len() as f64),
+    value: |readings| {
+        let incomplete_keys = &readings.sample()?.incomplete_keys.0;
+        Some(incomplete_keys.len() as f64)
+    },
     value_for_rules: measured_value,
     symptom: no_symptom,
     relation: Relation::new(&[Kind::IncompleteKeys], "consumers may have outdated state"),
@@ -137,7 +143,8 @@ pub(super) const SCHEDULE_ERRORS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::ScheduleFailed], EVENTS_DELAYED),
 };
 
-/// Substitutes 0 if there is a sample but the feature is unused. An unknown value would keep its alerts firing.
+/// Substitutes 0 if the sample lacks the value, because the relay has no receipts or no schedule tables. With an unknown value,
+/// an alert would keep firing after that feature is turned off.
 fn zero_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
     let has_sample = readings.sample().is_some();
     has_sample.then_some(value.unwrap_or(0.0))

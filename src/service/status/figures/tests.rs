@@ -3,6 +3,9 @@
 //! Each test builds `Readings` from a relay's status and a report of the *monitor*, the task that samples the slot. `M` is
 //! `AlertMetric`. An *obstacle* is a destination that rejects events for one reason.
 //! A `History` remembers earlier readings, from which it derives durations and rates.
+//!
+//! `rule_value` is the value that alert rules compare with their threshold, or `None` if it is unknown. A metric that answers
+//! a question, such as `RelayActive`, is 1 or 0. In a report, `looked_at` is the time of the last successful sample.
 
 use super::super::readings::{History, Moment};
 use super::*;
@@ -93,7 +96,8 @@ fn a_healthy_relay_triggers_no_default_rule() {
     slot.max_slot_wal_keep_size = Some(10 << 30);
     slot.slot.as_mut().unwrap().confirmed_lag_bytes = Some(0);
     let readings = readings_of(streaming_relay(), slot);
-    for rule in AlertRule::defaults("docs/runbooks") {
+    let runbook_base_url = "docs/runbooks";
+    for rule in AlertRule::defaults(runbook_base_url) {
         if let Some(value) = readings.rule_value(rule.metric) {
             assert!(!rule.bound.is_past(value, rule.threshold), "{} at {value}", rule.name);
         }
@@ -188,6 +192,7 @@ fn failures_are_counted_by_reason_over_the_last_minute() {
         assert_value(&read_at(second, second), M::FailuresPerMinute, second);
     }
     let (value, explanation) = value_and_explanation(&read_at(90.0, 90.0), M::FailuresPerMinute);
+    // Of the 90 failures, about 60 fall within the last minute.
     assert!((55.0..=65.0).contains(&value), "{value}");
     let cause = "in sink `events`: NOT_ENOUGH_REPLICAS";
     assert!(explanation.details[0].ends_with(cause), "{explanation:?}");
@@ -209,6 +214,7 @@ fn a_disconnected_sink_does_not_count_as_blocked() {
         destination: destination.map(str::to_owned),
         reason: reason.to_owned(),
     };
+    // A blocked entry without a destination applies to the whole sink.
     let disconnected = SinkStatus {
         connected: false,
         blocked: vec![blocked(None, "connection refused")],
@@ -299,7 +305,8 @@ fn refund_obstacle() -> ObstacleStatus {
     }
 }
 
-/// Returns the status of a parking table that holds `events` of at most 200 events.
+/// Returns the status of a parking table that holds `events` of at most 200 events, in 12 KiB of at most 1 GiB.
+/// Its only obstacle is [`refund_obstacle`].
 fn parked(events: u64) -> ParkedStatus {
     ParkedStatus {
         events,
@@ -318,6 +325,7 @@ fn a_relay_that_stays_a_standby_has_no_parked_events() {
         let mut relay = RelayStatus { parked: parked(190), ..streaming_relay() };
         relay.state = State::Standby { holder: "another relay".to_owned() };
         relay.state_since = Timestamp::now().plus_micros(-seconds * 1_000_000);
+        // As at the end of a session, the relay forgets the totals of the parking table.
         relay.clear_session();
         readings_of(relay, monitor_report())
     };
@@ -378,6 +386,7 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
         ..streaming_relay()
     };
     let status = StatusSnapshot { relay: relay.clone(), ..StatusSnapshot::default() };
+    // This is the most severe problem that `pgoutbox status` would list.
     let problem = ProblemTracker::default().update(&status).remove(0);
 
     let mut readings = readings_of(relay, monitor_report());
@@ -448,6 +457,7 @@ fn report_with_open_transaction() -> SlotReport {
         catalog_xmin_age: Some(120_000_000),
         ..SlotStatistics::default()
     };
+    // The server is 3 GiB past the position that `streaming_relay` has confirmed.
     let wal_position = Lsn::new(1000 + (3 << 30));
     SlotReport { holding: vec![holder], slot: Some(statistics), wal_position, ..monitor_report() }
 }
@@ -549,6 +559,7 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
     statistics.active = false;
     slot.walsender =
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
+    // A publication gap means that the publication omits needed changes. It has a reason and a fix.
     let gap = PublicationGap::new("no table".to_owned(), Some("ALTER …".to_owned()));
     let readings =
         readings_of(RelayStatus { publication_gap: Some(gap), ..streaming_relay() }, slot);
@@ -558,6 +569,7 @@ fn faults_of_the_slot_walsender_and_publication_are_reported() {
     assert_value(&readings, M::SlotActive, 0.0);
     assert_value(&readings, M::WalsenderSynchronous, 1.0);
     assert_value(&readings, M::PublicationGap, 1.0);
+    // The report has no `max_slot_wal_keep_size`, so all 5 GiB of retained WAL count as unlimited.
     assert_value(&readings, M::SlotUnlimitedWalBytes, 5.0 * GIB);
     let (_, explanation) = value_and_explanation(&readings, M::WalsenderSynchronous);
     assert!(explanation.headline.contains("matches the relay"));
@@ -582,6 +594,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     let readings = readings_of(streaming_relay(), slot.clone());
     assert_value(&readings, M::ManualTableGaps, 1000.0);
     let Explanation { headline, details, fix } = readings.explain(M::ManualTableGaps);
+    // The 1000 further gaps are the other 999 that need an operator, and the automatic one.
     assert_eq!(headline, "table `a.b` has a gap of 20 unpublished rows (and 1000 more gaps)");
     assert_eq!(details, ["no order column"]);
     assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
@@ -594,12 +607,14 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
 fn every_metric_has_a_specific_explanation() {
     // Build a status in which as much as possible is wrong at once.
     let mut slot = report_with_open_transaction();
+    // Shard 1 of two shards is not running, and a reshard to three is unfinished.
     let shards = crate::postgres::store::members::SetStatus {
         of: 2,
         inactive: vec![1],
         resharding_to: Some(3),
     };
     slot.shards = Some(shards);
+    // A Cassandra outbox has rows that the relay does not read.
     slot.lag.unread =
         Some(UnreadStatus { example: Some("a".to_owned()), ..UnreadStatus::default() });
     slot.receipts = Some(ReceiptStatus { unaccounted_rows: 1, ..ReceiptStatus::default() });
@@ -622,14 +637,15 @@ fn every_metric_has_a_specific_explanation() {
         }],
         ..streaming_relay()
     };
+    // Server `a` is a standby without a copy of the slot, and server `b` is a second primary.
     slot.standbys = serde_json::from_str(
         r#"[{"server": "a", "copy": "missing"}, {"server": "b", "copy": "primary"}]"#,
     )
     .unwrap();
     let readings = Readings { is_active: false, ..readings_of(relay, slot) };
 
-    // No headline may be the generic "`metric` is value". The monitor must be up for the other metrics to have values,
-    // and this status has no schedule table, so those two metrics have nothing to explain.
+    // No headline may be the generic "`metric` is value". Two metrics have no fault to explain here: `MonitorUp`, because the other
+    // metrics need a working monitor, and `ScheduleErrors`, because this status has no schedule table.
     for metric in M::all().filter(|metric| ![M::MonitorUp, M::ScheduleErrors].contains(metric)) {
         let headline = readings.explain(metric).headline;
         assert!(!headline.starts_with(&format!("`{}` is ", metric.name())), "{headline}");

@@ -40,14 +40,19 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
         gap("a.large", Some(100_000), None),
         gap("a.manual", Some(20), Some(RECOVER)),
         gap("a.denied", None, Some("`GRANT SELECT`")),
+        // A gap without a table concerns the slot as a whole.
         TableGap { table: None, ..gap("", Some(0), Some(RECOVER)) },
     ]);
     let previous_status = None;
     let lines = status_lines(&streaming(gaps), previous_status);
 
-    // Render the lines between `relay` and `events`, without color or a width limit.
+    // Render the lines between the first one, which names the relay, and the one labeled `events`. They list five gaps: first those
+    // that need an operator, and then the largest. Rows are counted only up to 100,000, hence "at least".
     let shown = lines[1..].iter().take_while(|line| line.label != Some("events"));
-    let shown = Vec::from_iter(shown.map(|line| line.render(false, usize::MAX)));
+    let shown =
+        Vec::from_iter(shown.map(|line| {
+            line.render(/* use_color */ false, /* max_columns */ usize::MAX)
+        }));
     insta::assert_snapshot!(shown.join("\n"), @r"
     state       streaming, with 1000 gaps
     gaps        the slot has a gap of 0 unpublished rows: added late
@@ -68,6 +73,7 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
         for (fix, tone) in [(None, Tone::Warning), (Some(RECOVER), Tone::Bad)] {
             let mut status = streaming(vec![gap("a.b", Some(2), fix)]);
             status.relay.state = state.clone();
+            // The headline shows the most severe problem, in the color that its tone selects.
             status.problems = ProblemTracker::default().update(&status);
             let headline = Headline::of(&status);
             assert_eq!(headline.text, "table `a.b` has a gap of 2 unpublished rows");
@@ -83,6 +89,7 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
 fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
     let mut wal = streaming(Vec::new());
     let mut polling = streaming(Vec::new());
+    // Both relays start out caught up. One has confirmed the end of the WAL, an arbitrary LSN, and the other has no unprocessed rows.
     wal.monitor.wal_position = Lsn::new(8);
     wal.relay.confirmed = Lsn::new(8).into();
     polling.monitor.unsent_events = Some(0);
@@ -100,7 +107,9 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
         assert!(!is_caught_up_after(status, |it| it.relay.parked.events = 1));
         assert!(!is_caught_up_after(status, |it| {
             let fix = None;
-            it.relay.publication_gap = Some(PublicationGap::new(String::new(), fix));
+            // The publication omits changes that the relay needs.
+            it.relay.publication_gap =
+                Some(PublicationGap::new(/* reason */ String::new(), fix));
         }));
     }
     assert!(!is_caught_up_after(&polling, |it| it.monitor.unsent_events = Some(1)));
@@ -110,7 +119,8 @@ fn neither_streaming_nor_polling_is_caught_up_while_events_may_remain() {
 
 #[tokio::test]
 async fn gauges_count_gaps_and_omit_what_is_unknown() {
-    // This returns the values of the three gap gauges, with `None` for one that `/metrics` omits.
+    // This returns three gauges: the number of gaps, the number of gaps that need an operator, and the sum of their known row counts.
+    // A gauge that `/metrics` omits is `None`.
     let gap_gauges = |monitor: SlotReport| {
         let relay = watch::Sender::new(RelayStatus::default()).subscribe();
         let reports = watch::Sender::new(monitor).subscribe();
@@ -127,5 +137,6 @@ async fn gauges_count_gaps_and_omit_what_is_unknown() {
     assert_eq!(gap_gauges(streaming(gaps[..1].to_vec()).monitor), [Some(1), Some(0), None]);
     assert_eq!(gap_gauges(streaming(gaps).monitor), [3, 1, 7].map(Some));
     assert_eq!(gap_gauges(streaming(Vec::new()).monitor), [Some(0); 3]);
+    // The default report stands for a database that has not been sampled yet.
     assert_eq!(gap_gauges(SlotReport::default()), [None; 3]);
 }

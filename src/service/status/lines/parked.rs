@@ -25,7 +25,8 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let mut lines: Vec<StatusLine> = full_window_line(relay).into_iter().collect();
 
     for obstacle in obstacles.iter().take(MAX_LISTED_OBSTACLES) {
-        // The outage of a sink is reported separately, with its reason and its fix.
+        // The outage of a sink is reported separately, with its reason and its fix. So describe a copy of the obstacle that only
+        // refers to the outage, and that does not claim to be catching up.
         if relay.outage_of(&obstacle.sink).is_some() {
             let reason = format!("sink `{}` is down", obstacle.sink);
             let outage = ObstacleStatus { reason, catching_up: false, ..obstacle.clone() };
@@ -69,6 +70,7 @@ fn parked_line(text: String) -> StatusLine {
 }
 
 fn full_window_line(relay: &RelayStatus) -> Option<StatusLine> {
+    // `blocked_by` is the oldest unsettled event.
     let event = relay.blocked_by.as_ref().map_or("", |it| it.event.as_str());
     let text = format!("the window is full: delivery is blocked by event `{event}`");
     relay.window_full.then(|| parked_line(text).with_tone(Tone::Bad))
@@ -81,6 +83,7 @@ fn capacity_line(parked: &ParkedStatus) -> Option<StatusLine> {
     let tone = if fill_ratio >= 1.0 { Tone::Bad } else { Tone::Warning };
     let bytes = show_bytes(*bytes as f64);
     let max_bytes = show_bytes(*max_bytes as f64);
+    // `stored` includes the dead letters, which also count towards the limit.
     let text = format!(
         "capacity used: {} of {max_events} events, {bytes} of {max_bytes}",
         parked.stored()

@@ -28,7 +28,8 @@ const MAX_LISTED_TRANSACTIONS: usize = 3;
 pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let monitor = &status.monitor;
 
-    // A Cassandra relay has a consumer group, and reads rows after a configured delay. Late rows arrived after that.
+    // Only a Cassandra relay has a consumer group. It reads rows once they are older than a configured delay. A late row became
+    // visible only after that read, and was found by a sweep.
     if let Some(group) = &status.relay.group {
         let lag = show_or_unknown(monitor.lag.lag_seconds, |lag| {
             format!("{}, not counting the delay", show_seconds(lag))
@@ -39,6 +40,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
         return lines.into_iter().chain(monitor_lines(monitor)).collect();
     }
 
+    // A preview is a trial that only reads the tables, and stores no progress.
     if monitor.is_preview {
         return vec![StatusLine::new("tables", "read-only preview, without a slot or a position")];
     }
@@ -98,8 +100,8 @@ fn show_size(bytes: Option<u64>) -> String {
     show_or_unknown(bytes, |bytes| show_bytes(bytes as f64))
 }
 
-/// Formats a lag, and shows up to 2 bytes as 0. WAL records are aligned, so the relay may confirm a position 1 or 2 bytes
-/// short, which tells its next session that no other client has moved the slot. That is no real lag.
+/// Formats a lag, and shows up to 2 bytes as 0. A relay that has caught up may confirm a tagged position, which is deliberately
+/// 1 or 2 bytes short of the real one, so that difference is no real lag.
 fn show_lag_bytes(bytes: Option<u64>) -> String {
     show_size(bytes.map(|lag| if lag <= 2 { 0 } else { lag }))
 }
@@ -109,6 +111,7 @@ fn lag_line(status: &StatusSnapshot) -> StatusLine {
     let sampled_bytes = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
     let bytes = show_lag_bytes(sampled_bytes.or(status.confirmed_lag_bytes));
     let seconds = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
+    // The sample's age is appended only if one of the two values comes from the sample, and the sample is no longer fresh.
     let is_from_sample = sampled_bytes.is_some() || monitor.lag.lag_seconds.is_some();
     let age =
         status.monitor_age_seconds.filter(|age| is_from_sample && *age > MAX_FRESH_SAMPLE_SECONDS);
@@ -235,6 +238,7 @@ fn walsender_line(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
         "pid {pid}, lag: sent {sent}, write {write}, flush {flush}; {sync_state}{}",
         wait.unwrap_or_default()
     );
+    // The danger is that the server counts the relay as a synchronous standby, so that commits could wait for it.
     let tone = if monitor.synchronous_standby_danger().is_some() { Tone::Bad } else { Tone::Plain };
     StatusLine::new("walsender", text).with_tone(tone)
 }
@@ -263,6 +267,7 @@ fn spill_line(monitor: &SlotReport) -> Option<StatusLine> {
     let files = monitor
         .spill_file_bytes
         .map(|bytes| format!("{} on the server's disk, ", show_size(Some(bytes))));
+    // Recommend the setting `large_transactions: stream`, unless it is already in use.
     let advice =
         (!monitor.streams_large_transactions).then(|| format!("; {STREAM_LARGE_TRANSACTIONS}"));
     let text = format!(

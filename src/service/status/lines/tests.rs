@@ -19,6 +19,9 @@ use crate::service::status::{AlertStatus, ProblemTracker};
 
 const MIB: f64 = 1_048_576.0;
 
+/// Without an earlier status to compare with, the rates are shown as unknown.
+const NO_EARLIER_STATUS: Option<&StatusSnapshot> = None;
+
 /// The time 2026-01-02 03:04:05 UTC.
 const EXAMPLE_TIME_MICROS: i64 = 1_767_323_045_000_000;
 
@@ -140,7 +143,7 @@ fn a_relay_is_caught_up_once_it_has_confirmed_the_sampled_end_of_the_wal() {
     let (mut relay, mut monitor) = healthy();
     monitor.wal_position = relay.confirmed.lsn();
     let unsettled = |relay: &RelayStatus, monitor: &SlotReport| {
-        let shown = render(&status_of(relay, monitor), None);
+        let shown = render(&status_of(relay, monitor), NO_EARLIER_STATUS);
         shown.lines().find(|line| line.starts_with("unsettled")).unwrap().to_owned()
     };
     insta::assert_snapshot!(
@@ -183,6 +186,7 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     monitor.seconds_to_exhaustion = Some(200.0);
     monitor.seconds_to_full_disk = Some(100_000.0);
     monitor.lag.failure = Some("cannot connect".to_owned());
+    // `missing` lists the values that the monitor cannot measure.
     monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
     monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
 
@@ -212,7 +216,7 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     };
     status.alerts = vec![halted, backlog];
 
-    insta::assert_snapshot!(render(&status, None), @r"
+    insta::assert_snapshot!(render(&status, NO_EARLIER_STATUS), @r"
     relay       orders, version 0.1.0, up for 3h12m, 2 reconnects to PostgreSQL
     state       halted
     critical    event `7` cannot be delivered to `orders`: too large (10)
@@ -246,6 +250,7 @@ fn blocked_sinks_and_open_transactions_are_listed() {
         reason: reason.to_owned(),
     };
     relay.sinks[0].connected = false;
+    // An entry without a destination blocks the whole sink.
     relay.sinks[0].blocked = vec![blocked(None, "no broker")];
     relay.sinks.push(SinkStatus {
         name: "tasks".to_owned(),
@@ -282,7 +287,7 @@ fn blocked_sinks_and_open_transactions_are_listed() {
         open_transaction(10),
     ];
 
-    insta::assert_snapshot!(render(&status_of(&relay, &monitor), None), @r"
+    insta::assert_snapshot!(render(&status_of(&relay, &monitor), NO_EARLIER_STATUS), @r"
     relay       orders, version 0.1.0, up for 3h12m
     state       streaming
     critical    sink `events` cannot connect to its broker
@@ -342,17 +347,19 @@ fn held_and_parked_events_are_listed_by_cause() {
         settled: 0,
         bytes: 12_288,
         keys: 2,
+        // The event for `order` is still held in memory.
         waiting: 1,
         max_events: 200_000,
         max_bytes: 1 << 30,
         failure: None,
         obstacles: vec![order, refund],
+        // The relay has left this many further obstacles out of its status.
         more_obstacles: 3,
         ..ParkedStatus::default()
     };
 
     let parked_section = |relay: &RelayStatus| {
-        let shown = render(&status_of(relay, &monitor), None);
+        let shown = render(&status_of(relay, &monitor), NO_EARLIER_STATUS);
         let begin = shown.find("\nparked ").unwrap() + 1;
         shown[begin..shown.find("lag  ").unwrap()].to_owned()
     };
@@ -386,12 +393,15 @@ fn a_status_with_unknown_or_missing_fields_is_parsed() {
     let mut document = serde_json::to_value(status_of(&relay, &monitor)).unwrap();
     document["later"] = json!({"figure": 1});
     let status = StatusSnapshot::deserialize(&document).unwrap();
-    assert_eq!(render(&status, None), render(&status_of(&relay, &monitor), None));
+    assert_eq!(
+        render(&status, NO_EARLIER_STATUS),
+        render(&status_of(&relay, &monitor), NO_EARLIER_STATUS)
+    );
 
     let document = json!({"name": "orders", "version": "9", "state": "standby", "holder": "pid 7"});
     let status = StatusSnapshot::deserialize(&document).unwrap();
     assert_eq!(status.relay.state, State::Standby { holder: "pid 7".to_owned() });
-    assert!(render(&status, None).contains("slot        unknown: unknown\n"));
+    assert!(render(&status, NO_EARLIER_STATUS).contains("slot        unknown: unknown\n"));
     assert!(
         StatusSnapshot::deserialize(&json!({"name": "orders"})).is_err(),
         "a relay gives its state"
@@ -410,7 +420,7 @@ fn the_last_error_is_omitted_if_it_is_the_reason_for_the_state() {
         (State::Blocked { reason: "no broker".to_owned() }, false),
     ] {
         relay.state = state;
-        let lines = render(&status_of(&relay, &monitor), None);
+        let lines = render(&status_of(&relay, &monitor), NO_EARLIER_STATUS);
         assert_eq!(lines.ends_with(last), is_shown, "{lines}");
         assert_eq!(lines.contains("last error"), is_shown, "{lines}");
     }
@@ -422,13 +432,13 @@ fn the_lag_shows_the_age_of_a_sample_older_than_two_seconds() {
     let mut status = status_of(&relay, &monitor);
     for (age, expected) in [(2.0, "2KiB, 250ms\n"), (4.0, "2KiB, 250ms (4s ago)\n")] {
         status.monitor_age_seconds = Some(age);
-        let lines = render(&status, None);
+        let lines = render(&status, NO_EARLIER_STATUS);
         assert!(lines.contains(&format!("\nlag         {expected}")), "{lines}");
     }
 
     // Without a sample, the lag comes from the relay, and is always current.
     status.monitor = SlotReport::default();
-    let lines = render(&status, None);
+    let lines = render(&status, NO_EARLIER_STATUS);
     assert!(lines.contains("\nlag         0B, unknown\n"), "{lines}");
 }
 
@@ -439,7 +449,7 @@ fn one_event_and_one_reconnect_are_singular() {
     relay.window_bytes = 512;
     relay.reconnects = 1;
     relay.oldest_unacknowledged = Some(Timestamp::default());
-    let lines = render(&status_of(&relay, &monitor), None);
+    let lines = render(&status_of(&relay, &monitor), NO_EARLIER_STATUS);
     assert!(lines.contains(", 1 reconnect to PostgreSQL\n"), "{lines}");
     assert!(lines.contains("unsettled   1 event (in 512B of read buffers), "), "{lines}");
 }
@@ -451,7 +461,7 @@ fn the_later_of_the_relays_and_the_slots_confirmed_position_is_shown() {
     relay.received = Default::default();
     relay.state = State::Standby { holder: "pid 7 (`pgoutbox:orders`)".to_owned() };
     let assert_confirmed = |relay: &RelayStatus, monitor: &SlotReport, expected: &str| {
-        let lines = render(&status_of(relay, monitor), None);
+        let lines = render(&status_of(relay, monitor), NO_EARLIER_STATUS);
         assert!(lines.contains(&format!("; confirmed up to {expected}\n")), "{expected}: {lines}");
     };
 
@@ -470,7 +480,7 @@ fn the_later_of_the_relays_and_the_slots_confirmed_position_is_shown() {
 #[test]
 fn the_slot_is_unknown_before_the_first_sample() {
     let (relay, _) = healthy();
-    let lines = render(&status_of(&relay, &SlotReport::default()), None);
+    let lines = render(&status_of(&relay, &SlotReport::default()), NO_EARLIER_STATUS);
     assert!(lines.contains("time left   unknown\n"), "{lines}");
     assert!(lines.contains("slot        orders: unknown\n"), "{lines}");
 }
@@ -485,19 +495,24 @@ fn status_with_counters(
     let (mut relay, monitor) = healthy();
     relay.started_at = Timestamp::from_micros(started_micros);
     relay.sinks[0].delivered = delivered;
+    // Deliveries are summed over all sinks, so a second, idle sink must not change the rate.
     relay.sinks.push(SinkStatus::default());
     StatusSnapshot { uptime_seconds, events_received: received, ..status_of(&relay, &monitor) }
 }
 
 #[test]
 fn rates_need_two_statuses_without_a_restart_in_between() {
-    let before = status_with_counters(7.0, 1, 10, 5);
+    let first_start = 1;
+    let second_start = 2;
+    // After 7 s, the relay has received 10 events and delivered 5.
+    let before = status_with_counters(7.0, first_start, 10, 5);
     for (now, rates) in [
-        (status_with_counters(9.0, 1, 30, 6), "received 10.0/s, delivered 0.5/s"),
+        // Two seconds later, it has received 20 more and delivered 1 more.
+        (status_with_counters(9.0, first_start, 30, 6), "received 10.0/s, delivered 0.5/s"),
         // The relay has restarted.
-        (status_with_counters(9.0, 2, 30, 6), "received unknown, delivered unknown"),
+        (status_with_counters(9.0, second_start, 30, 6), "received unknown, delivered unknown"),
         // The count of delivered events has decreased.
-        (status_with_counters(9.0, 1, 20, 1), "received 5.0/s, delivered unknown"),
+        (status_with_counters(9.0, first_start, 20, 1), "received 5.0/s, delivered unknown"),
         // No time has passed.
         (before.clone(), "received unknown, delivered unknown"),
     ] {
@@ -519,8 +534,10 @@ fn an_empty_routing_key_a_one_byte_lag_and_unknown_sizes_are_simplified() {
     let destination = "exchange orders, routing key ".to_owned();
     status.relay.blocked_by =
         Some(OldestUnsettledEvent { destination, ..OldestUnsettledEvent::default() });
+    // A lag of 1 byte comes from a tagged position, and is shown as 0.
     status.monitor.walsender = Some(Walsender { flush_lag_bytes: Some(1), ..Walsender::default() });
-    let text: String = status_lines(&status, None).into_iter().map(|it| it.text).collect();
+    let text: String =
+        status_lines(&status, NO_EARLIER_STATUS).into_iter().map(|it| it.text).collect();
     for expected in ["`exchange orders`", "flush 0B", "retained size unknown, headroom unknown"] {
         assert!(text.contains(expected), "{text}");
     }

@@ -62,7 +62,8 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
         monitor.lag.looked_at.is_none_or(|sampled_at| sampled_at < relay.state_since);
     let (detail, fix) = match &relay.state {
         State::Halted { reason, fix: Some(fix) } => (reason.clone(), fix.clone()),
-        // The loss is already being repaired after `pgoutbox recover`, or the slot may have been replaced since the sample.
+        // A running backfill means that the loss is already being repaired. And if the relay's state has changed since the sample,
+        // the lost slot may have been replaced in the meantime.
         _ if monitor.backfill.is_some() || sample_predates_state => return None,
         // The fix is worded for the managed service that hosts the server, if any.
         _ => (danger.to_string(), danger.remedy.render(monitor.managed.as_ref())),
@@ -102,6 +103,7 @@ fn state_problem(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
         // `sink_outage` reports this for each sink.
         State::Starting { .. } | State::Blocked { .. } if is_total_outage(relay) => return None,
         State::Blocked { reason } => {
+            // A blocked relay is critical only if events are actually waiting.
             let severity = if relay.window_events > 0 { Critical } else { Warning };
             let first_sink_fix = || {
                 relay
@@ -142,8 +144,11 @@ fn unavailable_stored_state(relay: &RelayStatus) -> Option<Problem> {
 
 /// Whether an unavailable database is the reason that the relay is starting or blocked. The sign of that is a failing monitor.
 ///
-/// A polling relay that cannot connect keeps its session at first, and reports `Blocked`. A blocked relay with a slot,
-/// however, still has its replication connection, so the server is up and at worst has no ordinary connections left.
+/// `Blocked` must be considered, because a polling relay reports that state when it first loses its connection. But the database
+/// is not blamed for a blocked relay in these cases:
+///
+/// - The relay has a slot. It then still has its replication connection, so the server is up, even if the monitor cannot connect.
+/// - All sinks are down, or a destination rejects events, either of which explains the state.
 fn is_database_unavailable(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     let has_other_cause = matches!(relay.state, State::Blocked { .. })
         && (relay.slot.is_some() || is_total_outage(relay) || !relay.parked.obstacles.is_empty());
@@ -232,6 +237,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     let mut parked = relay.parked.clone();
     parked.obstacles.retain(|obstacle| !obstacle.catching_up);
     parked.obstacles.retain(|obstacle| {
+        // `halts` means that the route has `refused: halt`. A relay is ready while it streams or is a standby.
         let stops_relay = obstacle.halts && !relay.state.is_ready();
         relay.outage_of(&obstacle.sink).is_none() && !stops_relay
     });
@@ -239,7 +245,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     if parked.obstacles.len() < relay.parked.obstacles.len() {
         parked = ParkedStatus {
             events: parked.obstacles.iter().map(|it| it.parked).sum(),
-            // `waiting` counts the events that are held in memory.
+            // `waiting` counts the events that are held in memory. It is cleared, because it includes those of the omitted obstacles.
             waiting: 0,
             ..parked
         };
@@ -249,6 +255,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
         (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
     Some(Problem {
         since: parked.obstacles.first()?.since,
+        // The main obstacle is the largest of those with the error code that affects the most events.
         fix: parked.main_obstacle()?.remediation() + &list_hint.unwrap_or_default(),
         ..Problem::new(Kind::Parked, Warning, parked.summary()?, EFFECT_KEYS_WAIT)
     })
@@ -262,6 +269,7 @@ fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
     let tables_need_no_operator =
         monitor.gaps.iter().all(|gap| gap.table.is_none() || gap.fix.is_none());
     let (severity, effect) = match gap.fix {
+        // Only the slot's gap needs an operator. The tables are backfilled automatically, but that cannot find deleted rows.
         Some(_) if tables_need_no_operator => {
             (Critical, "its rows are backfilled, but those that were deleted are lost")
         }
@@ -292,6 +300,7 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     };
     let cause = format!("a backfill is {activity}: {progress}");
     let problem = Problem::new(Kind::Backfill, Info, cause, "new events may wait until it ends");
+    // The reason for the backfill is that of the first gap that needs no operator.
     let detail = monitor.gaps.iter().find(|gap| gap.fix.is_none()).map(|gap| gap.reason.clone());
     Some(Problem { detail, fix: fix.to_owned(), ..problem })
 }
@@ -328,6 +337,7 @@ pub(super) fn retention_problem(status: &StatusSnapshot) -> Option<Problem> {
 
 /// Returns the two possible problems of a schedule table: a failure, and overdue events.
 fn schedule_problems(status: &ScheduleStatus) -> [Option<Problem>; 2] {
+    // `retry_error` is the error of a due row that could not be moved to the outbox, and is being retried.
     let overdue_fix = match &status.retry_error {
         // If logical replication writes the table, the publisher's relay moves its rows.
         _ if status.subscription.is_some() => {

@@ -36,6 +36,7 @@ impl<'a> Diagnosis<'a> {
             LatentCauses::None => Vec::new(),
             LatentCauses::Sinks => self.failing_sinks(metric),
             LatentCauses::StandbyAndSinks => {
+                // The walsender may be waiting for a standby server in `synchronized_standby_slots`.
                 let standby = latent::awaited_standby(self.monitor);
                 standby.into_iter().chain(self.failing_sinks(metric)).collect()
             }
@@ -43,6 +44,7 @@ impl<'a> Diagnosis<'a> {
                 self.monitor.holding.iter().map(latent::open_transaction).collect()
             }
             LatentCauses::SlotHolders => self.slot_holders(metric),
+            // If another slot or the archiver is filling the disk, the relay's own slot is not to blame.
             LatentCauses::WalHolders => match latent::other_wal_holder(self.monitor) {
                 Some(holder) => vec![holder],
                 None => self.slot_holders(metric),
@@ -59,12 +61,13 @@ impl<'a> Diagnosis<'a> {
     }
 
     fn add_alert(&mut self, alert: &AlertStatus) {
-        // `condition` describes how the threshold is exceeded. A firing alert that lacks it is about to resolve.
+        // `condition` describes how the threshold is exceeded. A firing alert lacks it if its metric has recovered or is unknown,
+        // and is then not listed.
         let Some(condition) = &alert.condition else { return };
         let Some(metric) = M::from_name(&alert.metric) else { return };
         let relation = MetricDefinition::of(metric).relation;
         let subject = Some(metric.name().to_owned());
-        // The alert has its severity as text.
+        // Parse the alert's severity from its name. Any other name than these two counts as a warning.
         let severity = [Severity::Critical, Severity::Info]
             .into_iter()
             .find(|severity| severity.name() == alert.severity)
@@ -98,6 +101,7 @@ impl<'a> Diagnosis<'a> {
 
     /// Returns everything that keeps the slot from advancing, the most likely first.
     fn slot_holders(&self, metric: M) -> Vec<Problem> {
+        // Any problem that delays delivery, such as a halt or a sink's outage, also holds back the confirmed position.
         let delays = self.related_problems(metric, Relation::DELAY.causes);
         let mut on_server = Vec::from_iter(latent::awaited_standby(self.monitor));
         // An open transaction explains the slot's lag only if it is at least as old as that lag.
@@ -142,7 +146,8 @@ impl<'a> Diagnosis<'a> {
         indexes
     }
 
-    /// Whether `problem` can explain `metric`. Only the outage of a sink can be ruled out, by [`concerns_sink`].
+    /// Whether `problem`, whose kind is among the possible causes of `metric`, applies to it. That is always so, except that the
+    /// outage of a sink applies only if the metric counts that sink. The `subject` of such a problem is the sink's name.
     fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
         if problem.kind != Kind::SinkDown {
             return true;

@@ -1,5 +1,7 @@
 //! Describes *latent* causes: conditions, such as an open transaction, that are common on a healthy system.
 //! The diagnosis of an alert reports them as problems only if they explain that alert.
+//!
+//! A [`Problem`] is a cause with its effect and its fix. `monitor` is the latest report of the task that samples the database.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::Warning;
@@ -52,8 +54,9 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
     let cause = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    // The fix sets `synchronized_standby_slots` to the remaining slots. The monitor does not know which slots are listed,
-    // so the statement empties the list. It is rendered for the managed service that hosts the server, if any.
+    // The fix should remove the standby's slot from `synchronized_standby_slots`. The report does not say which slots that setting
+    // lists, so the suggested statement empties it, and a note tells the operator to keep the others. The steps are worded for the
+    // managed service that hosts the server, such as Amazon RDS, if there is one.
     let remaining_slots = "";
     let steps = stop_waiting_for_standby(remaining_slots).render(monitor.managed.as_ref());
     let fix = format!("{steps}; if other standbys are listed, keep their slots in the new value");
@@ -63,6 +66,7 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
 /// Returns a problem if something other than the relay's slot is filling the WAL volume.
 pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     Some(match monitor.disk_filled_by.as_ref()? {
+        // This is the relay's own slot.
         WalHolder::Slot => return None,
         WalHolder::OtherSlot(name) => latent_problem(
             format!("slot `{name}`, which this relay does not read, is falling behind"),
@@ -75,8 +79,8 @@ pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     })
 }
 
-/// Describes a sink that is disconnected or has a blocked destination, which can precede any rejected event.
-/// Returns `None` for a healthy sink, and for the outage of a whole sink, which is a regular problem.
+/// Describes a sink that is disconnected or has a blocked destination. A sink can report either before any event has failed.
+/// Returns `None` for a healthy sink, and if the whole sink is blocked, because `status` always lists such an outage as a problem.
 pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
     if sink.outage().is_some() {
         return None;

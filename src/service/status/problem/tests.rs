@@ -1,10 +1,15 @@
 //! Tests which problems are derived from a status, how they are ranked, and which alerts are listed under them.
 //! In a status, `monitor` is the report of the task that samples the database.
+//!
+//! An alert is listed under the problem that causes it, which then has at least the alert's severity. An alert without such a
+//! problem becomes one itself, of the kind `Alert`. Each alert here is named after its metric.
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::service::status::AlertStatus;
+
+const NO_ALERTS: &[(&str, &str)] = &[];
 
 /// Parses `document` as a response of `/status`, and adds a firing alert for each pair of a metric and a severity.
 fn status(document: Value, alerts: &[(&str, &str)]) -> StatusSnapshot {
@@ -54,6 +59,7 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
 
 #[test]
 fn the_sample_of_a_failing_monitor_is_ignored() {
+    // The outdated sample has two problems that must not be listed: a gap that needs an operator, and one of two shards stopped.
     let monitor = json!({"failure": "refused", "gaps": [{"fix": "recover"}], "shards": {"of": 2, "inactive": [1]}});
     let status = status(
         json!({"state": "starting", "reason": "refused", "monitor": monitor}),
@@ -69,7 +75,7 @@ fn a_problem_keeps_its_start_time_until_it_is_resolved() {
     let problem_start = |state: &str, micros| {
         let document =
             json!({"state": state, "reason": "", "state_since": Timestamp::from_micros(micros)});
-        tracker.update(&status(document, &[])).first().map(|it| it.since.as_micros())
+        tracker.update(&status(document, NO_ALERTS)).first().map(|it| it.since.as_micros())
     };
     assert_eq!(
         [
@@ -84,20 +90,23 @@ fn a_problem_keeps_its_start_time_until_it_is_resolved() {
 
 #[test]
 fn a_failing_monitor_does_not_make_a_blocked_wal_stream_critical() {
-    // The relay still has its replication connection, so the server is only out of ordinary connections.
+    // A blocked relay with a slot still has its replication connection. The database is therefore not reported as unreachable,
+    // although the monitor cannot connect.
     let document =
         json!({"state": "blocked", "reason": "", "slot": "a", "monitor": {"failure": "full"}});
-    assert_eq!(ranked_problems(&status(document, &[])), ["Warning Blocked "]);
+    assert_eq!(ranked_problems(&status(document, NO_ALERTS)), ["Warning Blocked "]);
 }
 
 #[test]
 fn the_fix_for_overdue_events_depends_on_the_sqlstate() {
+    // This returns the fix for a scheduled event that is overdue, because moving it to the outbox keeps failing with `error`.
     let fix = |error: &str| {
         let schedule = json!({"overdue_rows": 1, "retry_error": error});
         let document = json!({"state": "streaming", "monitor": {"schedules": [schedule]}});
-        ProblemTracker::default().update(&status(document, &[])).remove(0).fix
+        ProblemTracker::default().update(&status(document, NO_ALERTS)).remove(0).fix
     };
     assert!(fix("42501: insufficient_privilege").ends_with("needs their privileges"));
     assert!(fix("55P03: lock_not_available").ends_with("retried automatically"));
+    // An error without an SQLSTATE gets the general fix.
     assert!(fix("see the column `error`").ends_with("retried automatically"));
 }
