@@ -4,6 +4,11 @@
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! In the stored state, `registry` has one entry per table, which has a `pin` until the table's gap is backfilled.
+//!
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
+//! duplicates. *Filler* rows are events without a number, which the checks of deliveries ignore. `UNPUBLISH_OUTBOX` removes the
+//! outbox from the publication, and `PUBLISH_OUTBOX` adds it again. The setting `mode` is `wal` to stream from a slot, or `table`
+//! to poll. `recover --from` requests a backfill of the rows that a snapshot does not see.
 
 use serde_json::json;
 
@@ -125,8 +130,8 @@ async fn a_gap_is_backfilled_between_parked_and_live_events(fixture: Fixture) ->
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3, 4]).await
 }
 
-/// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. That also holds if a table lock
-/// makes the relay's first comparison of parked events and rows time out (55P03).
+/// Event 9 precedes the parked event 1 in the table, so the backfill must send it first. At its start, the relay compares the
+/// parked events with the rows to backfill. The order must also hold if that query first fails with a lock timeout (55P03).
 async fn a_lock_at_the_start_lets_no_parked_event_overtake(mut fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(9).await;
     fixture.admin_command(&["init"]);
@@ -166,8 +171,9 @@ async fn parked_events_follow_a_renamed_table_and_domain_column(
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
-/// A table keeps streaming while the range of its backfill is measured, unless it gets a Relation message. An event can
-/// therefore be parked beyond that range. This test writes the outcome of that race directly into the stored state.
+/// While the survey measures a backfill's range, the table normally keeps streaming. An event can therefore be parked although
+/// its row lies beyond that range. The backfill will not read that row, so the relay must keep the parked event.
+/// The race is hard to provoke, so this test writes its outcome directly into the stored state.
 async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioResult {
     fixture.insert_filler_rows(1).await;
     fixture.admin_command(&["init"]);
@@ -176,7 +182,8 @@ async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioR
     relay.terminate().await;
     fixture.admin_command(&["recover", "--from", EARLIEST_SNAPSHOT]);
 
-    // The backfill's target covers only the filler row, whose order value is 1.
+    // A *target* is the stored result of a survey. Its `range` of order values covers only the filler row. The other fields are
+    // neutral: a progress that covers no row, no rows without an order value, and the lowest transaction ID as the bound on writers.
     let target = json!({
         "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
@@ -205,6 +212,7 @@ async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     fixture.run_sql("ALTER PUBLICATION $name DROP TABLE other").await;
     relay.wait_state("halted").await;
     fixture.insert_event(1).await;
+    // Give the later event the payload `{}` instead of a number, so that the final check ignores it.
     let insert_unnumbered = insert_event_sql("outbox", 0).replace("'0'", "'{}'");
     fixture.run_sql(&[&insert_unnumbered, "DELETE FROM outbox WHERE seq = 2"].join(";")).await;
     wait_until("two parked events", async || list_parked(&fixture.settings, &[]).get(1).cloned())
@@ -238,7 +246,7 @@ async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Fixture) 
     wait_until("two parked events", async || list_parked(&fixture.settings, &[]).get(1).cloned())
         .await;
 
-    // `unit_hash` is the hash of a parked event's ordering key.
+    // `unit_hash` is the hash of a parked event's ordering key. Both events must share it, although their table names differ.
     expect_equal(
         &fixture.sql.rows("SELECT DISTINCT unit_hash FROM pgoutbox.parked").await.len(),
         &1,

@@ -7,6 +7,11 @@
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
 //! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
+//!
+//! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
+//! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
+//! `delivered_numbers` includes the duplicates. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which
+//! proves that all its rows count as processed. `throttled_settings` limits the relay to 20 events per second.
 
 use super::fixture::{
     Fixture, ScenarioResult, delivered_numbers, expect_equal, expect_first_deliveries,
@@ -118,6 +123,7 @@ async fn the_manuals_statements_work_for_an_identity_column(fixture: Fixture) ->
 
     fixture.insert_event(2).await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
+    // The new table's identity must continue after the old one, instead of starting at 1 again.
     fixture.wait_for_sql("SELECT count(DISTINCT seq) = 2 FROM outbox").await;
     expect_equal(&delivered_numbers(&relay), &[1, 2])
 }
@@ -155,7 +161,7 @@ async fn skipped_rows_without_an_xid_keep_their_baseline(fixture: Fixture) -> Sc
     fixture.admin_command(&["init", "--existing", "skip"]);
     fixture.run_sql(&format!("{REPLACE_WITH_PARTITIONED_TABLE}; {ATTACH_OLD_TABLE}")).await;
 
-    // A streaming relay measures no baseline of its own.
+    // A streaming relay does not compute a new baseline, so the new table has one only if it inherits that of the old table.
     let mut relay = fixture.start_relay().await;
     fixture.insert_event(2).await;
     fixture.wait_processed().await;

@@ -5,6 +5,9 @@
 //! `expect_first_deliveries` requires exactly the given events in order, and ignores duplicates. `clean_until_empty` repeats
 //! `pgoutbox clean` until the table is empty, which proves that all its rows were processed.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! `poll_by_status_column` replaces `xid` with the status column `processed_at`, and selects polling. `Refusal::from_run` runs a
+//! relay that must refuse to start. `code_spans` returns the parts of a text that are between backticks.
 
 use std::process::Command;
 
@@ -31,7 +34,7 @@ scenarios!(
 );
 
 /// An asynchronous commit is visible before it is durable, so the relay must flush the WAL before it sends the event.
-/// Nothing else flushes the WAL here, so a relay that merely waited for the open transaction's WAL would hang.
+/// The test disables every other cause of a flush, so a relay that merely waited for one would hang.
 async fn a_commit_is_flushed_before_its_event_is_sent(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("mode", "table");
     fixture.set_source_option("receipts", "off");
@@ -65,6 +68,7 @@ async fn a_commit_is_flushed_before_its_event_is_sent(mut fixture: Fixture) -> S
             .pop()
     })
     .await;
+    // This transaction never commits. It leaves unflushed WAL, which must not keep the relay from sending other events.
     let _open = fixture.open_transaction(&insert_event_sql("outbox", 9)).await;
 
     // Another write can flush one event's commit by chance, but not all of them.
@@ -80,7 +84,7 @@ async fn a_commit_is_flushed_before_its_event_is_sent(mut fixture: Fixture) -> S
         }
     }
     signal("CONT");
-    expect_equal(&unflushed, &[0_u32; 0])
+    expect_equal(&unflushed, &Vec::<u32>::new())
 }
 
 async fn a_status_column_has_one_owner(mut fixture: Fixture) -> ScenarioResult {
@@ -128,7 +132,8 @@ async fn a_locked_row_delays_no_event(mut fixture: Fixture) -> ScenarioResult {
     expect_equal(&delivered_numbers(&relay), &[1, 2, 3])
 }
 
-/// The relay cannot mark the locked first row, but must still mark all later rows of its key except the newest.
+/// The relay normally marks a key's rows in order, so the later rows wait behind the locked first one. Once more than 1,000 rows
+/// wait, it must mark them anyway, except for the newest.
 async fn a_locked_row_holds_back_a_bounded_number_of_marks(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.admin_command(&["init"]);
@@ -176,6 +181,7 @@ async fn a_transaction_keeps_its_order_with_random_ids(mut fixture: Fixture) -> 
     expect_first_deliveries(&fixture.start_relay().await, &all).await
 }
 
+/// `init` stores the publication's row filter, which excludes event 1. Polling must still apply it after the publication is dropped.
 async fn a_row_filter_outlives_its_publication(mut fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("ALTER PUBLICATION $name SET TABLE outbox WHERE (seq <> 1)").await;
     fixture.set_source_option("mode", "table");
@@ -198,6 +204,7 @@ async fn an_excluded_row_stays_excluded(mut fixture: Fixture) -> ScenarioResult 
     fixture.admin_command(&["init"]);
     fixture.insert_event(1).await;
     let id = fixture.sql.value("SELECT id FROM outbox").await.unwrap();
+    // `--without` excludes event 1 from the recovery's backfill. No later poll may send it either.
     fixture.admin_command(&["recover", "--without", &id]);
     let relay = fixture.start_relay().await;
     // Wait until no table is pinned, which means that the recovery's backfill has ended.

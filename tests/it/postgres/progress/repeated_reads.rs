@@ -3,6 +3,11 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! the type `happened` and the key `a`. `scenarios!` runs each function as a test, with a new fixture.
+//!
+//! A poll finds new rows by their `xid`, so only a backfill can read a row in which that column is NULL.
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
+//! duplicates. `delivered_numbers` includes the duplicates. The fixture's only sink is named `out`, and its default route accepts
+//! every event.
 
 use serde_json::json;
 
@@ -17,6 +22,7 @@ scenarios!(
     a_key_ends_on_its_parked_event_when_its_rows_lose_their_xid,
 );
 
+/// Recreates the column `xid`, which leaves it NULL in all existing rows.
 const REPLACE_XID: &str = "ALTER TABLE outbox DROP xid, ADD xid xid8;
                            ALTER TABLE outbox ALTER xid SET DEFAULT pg_current_xact_id()";
 
@@ -56,7 +62,8 @@ async fn a_key_ends_on_its_parked_event_when_its_rows_lose_their_xid(
 
     fixture.run_sql("UPDATE outbox SET xid = NULL").await;
     wait_until("the backfill to repeat event 1", async || {
-        // The three are event 1, the parked event 2, and the repetition of event 1.
+        // Expect three in total: event 1, the parked event 2, and the repetition of event 1. A faulty relay would park the
+        // repetition instead of delivering it, so count both outcomes.
         let delivered_or_parked =
             delivered_numbers(&relay).len() + list_parked(&fixture.settings, &[]).len();
         (delivered_or_parked >= 3).then_some(())

@@ -6,6 +6,12 @@
 //!
 //! `advance_xid_sql(n)` uses up transaction IDs until the server reaches `n`. `Refusal::from_run` runs a relay that must
 //! exit with an error, and `assert_error` checks its exit code and the words of its message.
+//!
+//! A new server's transaction IDs start well below 2000. `expect_first_deliveries` waits for the last of the given events, and
+//! requires exactly those events in that order, ignoring duplicates. `rows_left_after_clean` runs `pgoutbox clean`, for which all
+//! rows are old enough, and returns the numbers of the remaining events. The setting `mode` is `wal` to stream from a slot, or
+//! `table` to poll. `recover` requests a backfill of the rows that are not known to be processed, whereas `recover --skip`
+//! records all existing rows as processed.
 
 use super::fixture::{
     Fixture, ScenarioResult, advance_xid_sql, expect_equal, expect_first_deliveries,
@@ -56,8 +62,8 @@ async fn a_failover_to_a_lagging_standby_discards_the_progress_in_memory(
     expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
 
-/// The database is restored twice, because the second restore repeats every OID of the first. The relay must detect
-/// the copy even then.
+/// A restore usually changes the tables' OIDs, which reveals it. Two restores into new servers assign the same OIDs, so this
+/// test restores twice. The relay must recognize the second database as a copy of the first even then.
 async fn restored_state_counts_no_row_as_processed(mut fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.restore_on_new_server().await;

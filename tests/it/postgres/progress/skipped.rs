@@ -6,6 +6,10 @@
 //! and all numbered events belong to one aggregate.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! Each scenario gets a fixture on which `init` has not run. `expect_first_deliveries` ignores duplicates.
+//!
+//! `try_admin_command` returns whether a `pgoutbox` command succeeded, and its output. `UNPUBLISH_OUTBOX` removes the outbox from
+//! the publication. The setting `mode` is `wal` to stream from a slot, or `table` to poll. `poll_by_status_column` selects
+//! polling by the status column `processed_at`. `code_spans` returns the parts of a text that are between backticks.
 
 use std::process::Command;
 
@@ -75,7 +79,8 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     );
     relay.wait_printed(1).await;
 
-    // Without that option, a relay skips the row. The printed command sends event 1, and then repeats event 2.
+    // Without that option, a relay skips the row. The printed command sends event 1, and then repeats event 2,
+    // so that the key ends on its newest event.
     fixture.set_source_option("mode", "table");
     let mut relay = Relay::start_with(&fixture.settings, &["--init"], &[]);
     let warning = wait_for_skip_warning(&mut relay).await;
@@ -86,6 +91,7 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     expect_equal(&delivered_numbers(&relay), &[2, 1, 2])
 }
 
+/// The second `init` skips only event 3. Its command must send neither event 1, which is in another table, nor the marked event 2.
 async fn the_printed_command_omits_other_tables_and_processed_rows(
     mut fixture: Fixture,
 ) -> ScenarioResult {

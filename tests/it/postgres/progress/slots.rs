@@ -7,6 +7,13 @@
 //! and all numbered events belong to one aggregate.
 //! `expect_first_deliveries` requires exactly the given events in order. It ignores duplicates and unnumbered *filler* rows.
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
+//!
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll. `rows_left_after_clean` runs `pgoutbox clean`, for
+//! which all rows are old enough, and returns the numbers of the remaining events. `emit_message_sql(n)` writes event `n` as a
+//! logical message. `Refusal::from_run` runs a relay that must refuse to start.
+//!
+//! `recover` requests a backfill. `--from` selects the rows that a snapshot does not see, `--without` excludes one event, and
+//! `--skip` instead records all existing rows as processed and discards the slot's backlog.
 
 use serde_json::json;
 
@@ -44,6 +51,7 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
     fixture.insert_event(2).await;
     let mut relay = fixture.start_relay().await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
+    // This is asserted only now, so that a sabotaged run returns its expected `Err` above instead of panicking here.
     assert!(!is_droppable);
 
     // The status keeps reporting the replaced slot until an operator acknowledges it with `recover`.
@@ -103,6 +111,7 @@ async fn an_adopted_slot_is_drained_before_polling(mut fixture: Fixture) -> Scen
     fixture.admin_command(&["init"]);
     fixture.set_source_option("mode", "table");
     fixture.admin_command(&["init"]);
+    // Event 1 precedes `init`, but is still in the slot, so it must not count as processed.
     expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1])?;
     fixture.insert_event(2).await;
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await

@@ -7,6 +7,12 @@
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! In the stored state, `registry` has one entry per table, which has a `pin` until the table's gap is backfilled.
 //! `UNPUBLISH_OUTBOX` removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again.
+//!
+//! `expect_first_deliveries` waits for the last of the given events, and requires exactly those events in that order, ignoring
+//! duplicates. `rows_left_after_clean` runs `pgoutbox clean`, for which all rows are old enough, and returns the numbers of the
+//! remaining events. `clean_until_empty` repeats `pgoutbox clean` until the table is empty, which proves that all its rows count
+//! as processed. `code_spans` returns the parts of a text that are between backticks. The setting `mode` is `wal` to stream from
+//! a slot, or `table` to poll.
 
 use std::time::Duration;
 
@@ -117,6 +123,7 @@ async fn a_gap_without_an_order_column_is_reported_until_recover(
         .await;
     let gap = &status["monitor"]["gaps"][0];
     assert_eq!((&gap["table"], &gap["rows"]), (&json!("public.outbox"), &json!(2)));
+    // Both commands must name the table with its 2 unprocessed rows, and suggest `recover`.
     for command in ["status", "check"] {
         let output =
             String::from_utf8(Relay::command(&fixture.settings, command, &[]).stdout).unwrap();
@@ -304,6 +311,8 @@ async fn a_replaced_table_delivers_its_backlog(fixture: Fixture) -> ScenarioResu
     expect_first_deliveries(&fixture.start_relay().await, &[1]).await
 }
 
+/// In the WAL, event 1 has a table name that no longer exists. The relay can substitute the current name only for a table that
+/// existed when its session began. It must therefore end the session, log why, and read the event again.
 async fn a_new_tenant_is_read_under_its_current_name(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     fixture.admin_command(&["init"]);
@@ -409,7 +418,8 @@ async fn expect_order_despite_blocked_backfill(
 }
 
 /// Leaves event 1 in a gap and event 2 in the slot, and runs `obstacle_sql`, which prevents the backfill.
-/// Then starts a relay, and waits until it is blocked or has received an event.
+/// Then starts a relay, and waits until it is blocked or has received an event. The latter keeps a faulty relay from causing a
+/// timeout, so that the caller's check reports the wrong order.
 async fn start_with_blocked_backfill(fixture: &Fixture, obstacle_sql: &str) -> Relay {
     for statement in [
         UNPUBLISH_OUTBOX,

@@ -2,6 +2,9 @@
 //!
 //! The fixture has an empty outbox, for which `init` has not run yet. `UNPUBLISH_OUTBOX` is the SQL that removes it from
 //! the publication, and `PUBLISH_OUTBOX` adds it again.
+//!
+//! `scenarios!` runs each listed function as a test. The outbox has the order column `seq`, and the relay's only sink is named
+//! `out`. `poll_by_status_column` selects polling by the status column `processed_at`.
 
 use serde_json::json;
 
@@ -10,7 +13,8 @@ use crate::support::{Relay, Settings, free_port, wait_until};
 
 scenarios!(an_update_or_a_rename_does_not_count_as_a_delivery, a_timeout_names_its_cause);
 
-/// No relay runs, so `wait` must time out, although updates keep giving the row a new `xmin`.
+/// No relay runs, so `wait` must time out, although updates keep giving the row a new `xmin`. That makes the row look as
+/// if it were written after the start of `wait`, which waits only for earlier rows.
 async fn an_update_or_a_rename_does_not_count_as_a_delivery(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -40,7 +44,8 @@ async fn a_timeout_names_its_cause(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(PUBLISH_OUTBOX).await;
     expect_timeout_with_cause(&fixture.settings, "no relay is active").await?;
 
-    // Nothing listens on the sink's port. `wait` first finds that out itself, and then from a running relay's status.
+    // Nothing listens on the sink's port. With `http: off`, `wait` has no relay endpoint to ask, and probes the sink itself.
+    // In the second case, it takes the cause from the status of a running relay.
     let sink = json!({"http": {"url": format!("http://127.0.0.1:{}", free_port())}});
     let settings = fixture.settings.clone().with("sinks.out", sink);
     expect_timeout_with_cause(&settings.clone().with("http", "off"), "sink `out` is unavailable")
