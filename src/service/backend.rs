@@ -102,7 +102,7 @@ impl Backend for AnyBackend {
         either!(self, backend => Box::pin(backend.preflight(config)).await)
     }
 
-    /// Returns whether the source retains more WAL than its WAL budget allows during an outage.
+    /// Returns whether no process is reading the stream, and the server retains more WAL for it than `wal_budget` allows.
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
         either!(self, backend => Box::pin(backend.is_over_budget(config)).await)
     }

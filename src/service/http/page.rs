@@ -224,7 +224,7 @@ fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traf
                 .is_none_or(|destination| *destination == obstacle.destination);
             if row_includes_destination {
                 row.waiting += obstacle.events;
-                // `oldest` is since when the row's longest-waiting event has waited.
+                // `oldest` is the commit time of the row's oldest waiting event. For an obstacle, its start time stands in for that.
                 row.oldest =
                     Some(row.oldest.map_or(obstacle.since, |oldest| oldest.min(obstacle.since)));
             }
