@@ -118,8 +118,8 @@ impl Outbox {
     /// Waits until the stored progress of every shard covers all rows.
     async fn wait_processed(&self) {
         let xid = self.query_value("SELECT max(xid) FROM outbox").await;
-        // In each state row, `polled` holds the progress, which must see the newest transaction. `resend` holds the
-        // entries of the tables, of which none may be pinned.
+        // Each shard stores its state in the row `<slot>/state`. The JSON in `polled` has the progress, a snapshot that must see the
+        // newest row's transaction. Despite its name, the column `resend` has an entry per table there, and none may be pinned.
         let query = format!(
             "SELECT bool_and(pg_visible_in_snapshot('{xid}', (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
                              AND NOT jsonb_path_exists(resend, '$.tables.*.pin'))
@@ -138,8 +138,8 @@ impl Outbox {
         .await;
     }
 
-    /// Inserts a row that counts as processed but has no receipt, because it copies the table's oldest `xid` and no relay
-    /// reads it. A polled `table` must have a processed row.
+    /// Inserts an *unaccounted* row, which counts as processed but has no receipt. The row copies the table's oldest `xid`, so the
+    /// stored progress already covers it and no poll reads it. For that to work, the table's oldest row must be processed.
     async fn insert_unaccounted_row(&self, table: &str, id: u32) {
         self.run_sql(&format!(
             "INSERT INTO {table} (id, payload, xid) SELECT {id}, '{id}', min(xid) FROM {table}"
@@ -170,6 +170,7 @@ impl Outbox {
     }
 }
 
+/// The definitions of the outbox's columns besides `id`. `xid` is the inserting transaction, by which polling finds new rows.
 const COLUMNS_WITHOUT_ID: &str =
     "aggregate_type text DEFAULT 'order', aggregate_id text, type text DEFAULT 'order', payload text,
     created_at timestamptz NOT NULL DEFAULT now(), xid xid8 DEFAULT pg_current_xact_id()";

@@ -55,6 +55,7 @@ async fn expect_redacted(settings: &Settings, words: &[&str]) {
 }
 
 async fn a_rejected_scheduled_row_is_not_quoted(server: Server) {
+    // The relay moves due rows from `pgoutbox.scheduled_outbox` to the outbox. This alert fires as soon as one such move fails.
     let rules = json!([{"schedule_errors": {"above": 0, "for": "0s"}}]);
     let (database, settings) = initialized_outbox(server, |settings| {
         settings.with("source.postgres.tables.0.schedule", true).with("alerts.rules", rules)
@@ -94,7 +95,8 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
     expect_redacted(&settings, &["55000", "quote_row()"]).await;
 }
 
-/// The context of a JSON syntax error has an excerpt of the value, which can resemble the frame of a PL/pgSQL function.
+/// The relay keeps the lines of an error's CONTEXT that name a PL/pgSQL function. For a JSON syntax error, the CONTEXT quotes part
+/// of the value instead, and the relay must not mistake that for such a line.
 async fn malformed_json_is_not_quoted(server: Server) {
     let (database, settings) = initialized_outbox(server, |settings| {
         settings
@@ -103,9 +105,10 @@ async fn malformed_json_is_not_quoted(server: Server) {
     })
     .await;
     let sql = database.sql();
+    // This constraint parses the invoice as JSON only when the relay marks the row, so the error occurs in the relay's UPDATE.
     let check = "CHECK (sent_at IS NULL OR (payload ->> 'invoice')::jsonb IS NOT NULL)";
     sql.run(&format!("ALTER TABLE outbox ADD {check}")).await;
-    // The text contains `PL/`, like such a frame. Its cast fails with invalid_text_representation (22P02).
+    // The text contains `PL/`, as a line about a PL/pgSQL function does. Its cast fails with invalid_text_representation (22P02).
     let unterminated_string = format!("\"FV/PL/2026 {SECRET}");
     let payload = json!({"invoice": unterminated_string});
     sql.run(&format!(

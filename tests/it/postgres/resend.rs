@@ -47,7 +47,7 @@ impl Fixture {
         start_load(&self.database).await
     }
 
-    /// Commits events of one key, each in a transaction of its own.
+    /// Commits events of one key, each in a transaction of its own. Event number N has the payload `{"n": N}`.
     async fn insert_events(
         &self,
         aggregate_type: &str,
@@ -123,6 +123,7 @@ async fn is_resend_done(database: &Database) -> bool {
 /// Waits until the resend has ended. The wait times out only if the resend's stored progress stops changing.
 async fn wait_resend_done(database: &Database) {
     wait_while_progressing("events to be sent again", async || {
+        // This combines the number of sent events with the resend's position in the table. Only a change of the text matters.
         let progress = "SELECT resend->>'sent' || (resend->'cursor')::text FROM pgoutbox.relay WHERE slot = current_database()";
         let seen = database.sql().value(progress).await;
         if is_resend_done(database).await { Ok(()) } else { Err(seen) }

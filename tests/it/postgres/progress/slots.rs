@@ -94,6 +94,7 @@ async fn undelivered_messages_survive_recover_and_a_refused_switch(
     let polling = fixture.settings.clone().with("source.postgres.mode", "table");
     fixture.set_source_option("messages", json!([{"prefix": "outbox"}]));
     fixture.admin_command(&["init"]);
+    // The change of owner alters the publication, which the relay must treat as a possible gap.
     fixture
         .run_sql(&[&emit_message_sql(1), "ALTER PUBLICATION $name OWNER TO $name"].join(";"))
         .await;

@@ -260,6 +260,7 @@ async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Fixture)
     fixture
         .run_sql("ALTER TABLE outbox RENAME body TO payload; ALTER TABLE outbox RENAME TO events")
         .await;
+    // A faulty relay would receive event 2 instead of reporting the rename. Stop waiting then too, so that the order check fails.
     relay
         .wait_status("the new name or an event", |status| {
             status["reason"].to_string().contains("was renamed") || status["events_received"] != 0

@@ -7,6 +7,12 @@
 //!
 //! `Outbox` is a database with the table `outbox` and a relay's settings. `create_with_ddl` takes extra columns and table
 //! options, and `assert_exit_and_output` a `pgoutbox` command, its exit code and texts that it must print.
+//!
+//! A row's payload is its ID. `clean_until_remaining_ids` repeats `clean` until only the listed IDs are left, so `""` means an
+//! empty table. `traced_state` returns the state that `trace` reports for an ID. The setting `mode` is `wal` to stream from a
+//! slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks or audits. In the JSON
+//! of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists the tables that were not audited.
+//! An operator *accepts* an unaccounted row to give it up as undelivered, which lets retention delete it.
 
 use serde_json::json;
 
@@ -53,7 +59,7 @@ async fn an_attached_partition_is_kept_reported_and_resent(server: Server) {
     outbox.assert_exit_and_output("wait", 1, &["`100` in `public.outbox`", "audit"]);
     assert_eq!(outbox.traced_state(100), "unaccounted");
 
-    // `--accept` takes a reason, and gives the rows up as undelivered. A reason must not turn `--resend` into that.
+    // `--reason` belongs to `--accept`. If it is given with `--resend`, the row must still be resent instead of accepted.
     outbox.assert_exit_and_output(
         "audit --resend --reason repair",
         0,
@@ -81,6 +87,7 @@ async fn a_polled_row_with_an_old_xid_is_kept_until_it_is_accepted(server: Serve
     outbox.assert_exit_and_output("clean --keep 1ms", 0, &["without a receipt", "pgoutbox audit"]);
     outbox.assert_exit_and_output("audit", 1, &["2 in public.outbox"]);
 
+    // `WHY` is the placeholder in the command that the audit suggests, so it is rejected as a reason.
     outbox.assert_exit_and_output("audit --accept --reason WHY", 2, &["a reason is required"]);
     outbox.assert_exit_and_output(
         "audit --accept --reason copied --id 3",
@@ -133,8 +140,9 @@ async fn a_partition_is_dropped_only_if_its_rows_have_receipts(server: Server) {
         &[],
     );
 
-    // Move the receipt horizon into the past, so that the backdated rows need receipts. The state row keeps it in the
-    // column `resend`, and is trusted only if `epoch` is the transaction that wrote it.
+    // Move the receipt horizon into the past, so that the backdated rows need receipts. The horizon is stored as `"time"` in
+    // the JSON column `resend` of the row `<slot>/state`. The statement also sets `epoch` to its own transaction ID, because the
+    // relay would otherwise detect the manual edit and refuse to start.
     outbox
         .run_sql(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
         .await;
@@ -287,6 +295,7 @@ async fn column_conversions_keep_the_audit_or_move_the_receipt_horizon(server: S
     // Rounding the creation times invalidates the existing receipts.
     outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamptz(3)").await;
     outbox.assert_exit_and_output("audit", 0, &["is not audited"]);
+    // The audit must also report a creation time that has no time zone.
     outbox.run_sql("ALTER TABLE outbox ALTER created_at TYPE timestamp").await;
     let _relay = Relay::streaming(&outbox.settings).await;
     outbox.assert_exit_and_output("audit", 0, &["has no time zone"]);

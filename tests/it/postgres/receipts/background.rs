@@ -3,6 +3,11 @@
 //! A row is inserted with its ID, event type and aggregate ID. By default, the relay delivers the type `order`, drops
 //! `audit`, and parks `unrouted`. A processed row that lacks a required receipt is *unaccounted*.
 //! `assert_exit_and_output` takes a pgoutbox command, its expected exit code, and texts that it must print.
+//!
+//! `insert_unaccounted_row` takes a table and an ID. `wait_for_query_value` treats NULL as `""`, which the queries below return
+//! if they find no rows. `clean_until_remaining_ids` repeats `clean` until only the listed IDs are left. The setting `mode` is
+//! `wal` to stream from a slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks
+//! or audits.
 
 use std::time::Duration;
 
@@ -54,6 +59,7 @@ async fn an_unchanged_partition_is_skipped_until_its_receipts_expire(server: Ser
     outbox.wait_for_query_value(UNACCOUNTED_IDS_QUERY, "100").await;
     relay.terminate().await;
 
+    // Before the receipts expire, the audit must scan `low` after all. It finds row 2, so retention keeps both unaccounted rows.
     outbox.set_source_option("receipt_retention", "1s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
@@ -86,6 +92,7 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
     outbox.insert_unaccounted_row("outbox", 2).await;
 
     let settings = outbox.settings.clone().with_short_waits();
+    // This alert fires as soon as the audit is more than one second behind, which the tiny budget causes.
     let rules = json!([{"audit_lag_seconds": {"above": "1s", "for": "0s"}}]);
     let mut relay = Relay::streaming(
         &settings.clone().with("source.postgres.audit_budget", "1MiB").with("alerts.rules", rules),
@@ -101,7 +108,7 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
         .await;
     relay.terminate().await;
 
-    // With this budget, two runs of the audit cover the large table.
+    // The budget is per hour, and each run of the audit gets a twelfth of it. Two runs of 40 MiB cover the large table.
     let _relay = Relay::streaming(&settings.with("source.postgres.audit_budget", "480MiB")).await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
     assert_eq!(outbox.query_value(UNACCOUNTED_IDS_QUERY).await, "2");

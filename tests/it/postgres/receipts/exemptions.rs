@@ -5,6 +5,10 @@
 //! In SQL, `$name` stands for the shared name of the test's database, relay role, slot and publication.
 //! `assert_exit_and_output` takes a `pgoutbox` command line, its expected exit code, and texts that it must print.
 //! `with_short_waits` limits the relay's backoff to 3 s, and makes it park held events after 1 s.
+//!
+//! A row's payload is its ID. `traced_state` returns the state that `trace` reports for an ID, which is `delivered` only if a
+//! receipt exists. In the JSON of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists the
+//! tables that were not audited.
 
 use serde_json::json;
 
@@ -66,14 +70,14 @@ async fn a_locked_receipt_table_exempts_only_the_rows_settled_meanwhile(server: 
 
 async fn an_exhausted_connection_limit_loses_no_receipt(server: Server) {
     let mut outbox = Outbox::initialized(server).await;
-    // The relay renews its SQL sessions after this time. It must not be too short, because a stall of half of it ends
-    // the relay's session, and the connection limit would prevent a new one.
+    // This timeout also sets how often the relay renews its connections. A shorter one would be unreliable on a busy machine: the
+    // relay reconnects if it stalls for half of the timeout, and the connection limit below would prevent that.
     outbox.set_source_option("wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
     outbox.wait_processed().await;
 
-    // Forbid new connections, and wait until a renewal has been due. The relay must keep its old connection.
+    // Forbid new connections, and wait until the 12 s renewal interval has passed. The relay must keep its old connection.
     outbox.run_sql("ALTER ROLE $name CONNECTION LIMIT 0").await;
     outbox
         .wait_for_query_value("SELECT now() > created_at + interval '14 s' FROM outbox", "t")

@@ -5,6 +5,10 @@
 //!
 //! The fixture `Outbox` has a table without a primary key, and the settings of a relay that prints its events. A row's
 //! payload is its ID. `assert_exit_and_output` takes a pgoutbox command, its exit code, and parts of its output.
+//!
+//! `traced_state` returns the state that `trace` reports for an ID. `insert_unaccounted_row` takes a table and an ID, and copies
+//! the transaction ID column `xid` from a processed row. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `with_short_waits` shortens the relay's backoff and its waits before it parks or audits.
 
 use serde_json::json;
 
@@ -48,6 +52,7 @@ async fn a_reused_id_is_told_apart_by_the_retention_column(server: Server) {
         json!([{"table": "public.outbox", "retention": {"keep": "1h", "column": "inserted_at"}}]),
     );
     assert_reused_ids_are_traced_separately(&outbox).await;
+    // Use both IDs a third time. These rows have a later `inserted_at`, so the earlier receipts must not account for them.
     outbox.insert_unaccounted_row("outbox", 1).await;
     outbox.insert_unaccounted_row("outbox", 2).await;
     assert_eq!(outbox.unaccounted_ids(), ["1", "2"]);

@@ -6,6 +6,10 @@
 //!
 //! `assert_exit_and_output` takes a command, its expected exit code, and texts that it must print.
 //! `clean_until_remaining_ids` repeats `clean` until only the listed rows are left, so "" means an empty table.
+//!
+//! `traced_state` returns the state that `trace` reports for an ID. `query_value` returns `""` for NULL. The setting `mode` is
+//! `wal` to stream from a slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks
+//! or audits.
 
 use super::Outbox;
 use crate::support::{Database, Relay, Server, wait_until};
@@ -53,7 +57,8 @@ async fn receipts_expire_after_their_audit(server: Server) {
     outbox.assert_exit_and_output("wait", 0, &[]);
     relay.terminate().await;
 
-    // Row 2 copies a processed `xid`, so no poll reads it. The audit must list it before any receipt expires.
+    // Row 2 copies the transaction ID of row 1, so it counts as processed although no poll has read it. The audit must list it as
+    // unaccounted before any receipt expires.
     outbox.run_sql("INSERT INTO outbox (id, payload, xid) SELECT 2, '2', xid FROM outbox").await;
     assert_eq!(outbox.query_value(COUNT_RECEIPTS).await, "1");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
@@ -66,7 +71,8 @@ async fn receipts_expire_after_their_audit(server: Server) {
     assert_eq!(outbox.traced_state(2), "unaccounted");
 }
 
-/// A new table would break a subscriber of all tables that lacks it, so `init` creates it only with `receipts: on`.
+/// A publication `FOR ALL TABLES` would include the receipt table, and a subscriber that lacks that table would stop replicating.
+/// In such a database, `init` therefore creates the table only with `receipts: on`.
 async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(server: Server) {
     let mut outbox =
         Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", /* table_options */ "").await;

@@ -5,6 +5,11 @@
 //!
 //! `Outbox` is a database with the table `outbox` and a relay's settings. `assert_exit_and_output` takes a `pgoutbox` command,
 //! its exit code and texts that it must print.
+//!
+//! A row's payload is its ID, and the route that drops `audit` is the second one. `traced_state` returns the state that `trace`
+//! reports for an ID. The setting `mode` is `wal` to stream from a slot, or `table` to poll. `with_short_waits` shortens the
+//! relay's backoff and its waits before it parks or audits. In the JSON of `audit`, `compared` counts the rows that were checked
+//! for a receipt, and `omitted` lists the tables that were not audited.
 
 use serde_json::{Value, json};
 
@@ -38,7 +43,7 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
     outbox.assert_exit_and_output("trace 2", 0, &["(no row)", "delivered to `outbox.event.order`"]);
     outbox.assert_exit_and_output("trace 3", 0, &["dropped by route 2"]);
 
-    // Event 5 is parked behind event 4, until an operator skips that.
+    // Event 5 is parked behind event 4, until an operator skips event 4.
     outbox.insert(4, "unrouted", "b").await;
     outbox.insert(5, "order", "b").await;
     outbox.assert_exit_and_output("wait", 1, &["parked", "`4`", "no route"]);
@@ -94,7 +99,7 @@ async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
     })
     .await;
     outbox.assert_exit_and_output("wait --timeout 300ms", 1, &["timed out after 300ms"]);
-    kafka.signal(0, "CONT");
+    kafka.signal(/* broker */ 0, "CONT");
     outbox.assert_exit_and_output("wait", 0, &[]);
 
     // `--record` reads the event back from Kafka. It is the second record of its partition, at offset 1.

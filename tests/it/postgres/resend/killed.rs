@@ -4,6 +4,9 @@
 //!
 //! The `Fixture` is an initialized outbox with Kafka topics. A *load* writes events in the background, and stopping it
 //! returns their history. `small_unless_soak` chooses its second number only in a long soak run.
+//!
+//! `with_row_timestamps` takes each record's timestamp from its row, so that a resent record equals its original.
+//! `assert_newest_last` also asserts that no event is lost, altered or reordered.
 
 use rand::Rng;
 
@@ -28,6 +31,7 @@ async fn a_killed_resend_resumes_and_ends_each_key_on_its_newest_event(server: S
     let load = fixture.start_load().await;
     let mut relay = Relay::streaming(&fixture.settings).await;
     let mut reader = Reader::new(&fixture.topics);
+    // Let some events accumulate, so that there is something to resend.
     reader.read_count(300);
 
     // Keep a resend running, and kill the relay after a random number of records.
@@ -85,8 +89,8 @@ async fn a_killed_resend_resumes_over_rabbitmq(version: RabbitVersion) {
         relay = Relay::streaming(&settings).await;
     }
 
-    // Stop the writers first. The resend also covers later events, and on a busy machine quorum queues are too slow for
-    // it to catch up.
+    // Stop the writers before waiting for the resend. A resend includes the events that are written while it runs, and on a busy
+    // machine, quorum queues are so slow that it would never catch up with the writers.
     let history = load.stop().await;
     wait_resend_done(&database).await;
     let deliveries = deliveries_from_messages(read_queues(&history, &mut reader).await);

@@ -42,6 +42,7 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     // The topic has three partitions and one replica.
     topics.create("order", 3, 1, &[("message.timestamp.type", "LogAppendTime")]).await;
     let settings = Settings::new(&database, &topics);
+    // `init` records the existing rows as processed, so only the resend sends them.
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
     let writing = Arc::new(AtomicBool::new(true));
@@ -57,6 +58,7 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
 
     resend(&settings, &["--all", "--no-wait"]);
     while !is_resend_done(&database).await {
+        // Summarize the records in small batches. `take` removes them from the reader, so each count starts from zero.
         reader.read_until("more records", |records| records.len() > 100);
         summary.add_records(reader.take());
     }
@@ -71,6 +73,7 @@ async fn a_large_resend_runs_in_bounded_memory(server: Server) {
     }
 
     let peak = relay.peak_memory();
+    // The JSON in `resend` has the times at which the resend was requested and ended. The slot is named after the database.
     let duration_query =
         "SELECT (resend->>'ended_at')::timestamptz - (resend->>'asked_at')::timestamptz
                 FROM pgoutbox.relay WHERE slot = current_database()";

@@ -5,6 +5,8 @@
 //!
 //! The `Fixture` is an initialized outbox with the Kafka topics `order` and `payment`. Its `insert_events` takes an aggregate
 //! type, a key and event numbers. `assert_resend_exits` takes the arguments, the exit code and texts that must be printed.
+//!
+//! The relay is named `orders`. An event's number is the member `n` of its payload, and `wait_parked` takes such numbers.
 
 use serde_json::json;
 
@@ -31,6 +33,7 @@ async fn the_plan_counts_matches_and_later_events_per_destination(server: Server
                                ('b', 'created')) AS event (key, type)";
     fixture.database.sql().run(insert).await;
 
+    // `--type paid` selects one event of key `a`, which its two later `shipped` events must follow.
     let database_url_suffix = format!("/{}\n", fixture.database.name());
     let expected = [
         "resend      3 events of 1 key\n",
@@ -64,6 +67,7 @@ async fn the_plan_follows_routes_by_json_members(server: Server) {
                         INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                         VALUES ('order', '5', 'created', 'not JSON')";
     fixture.database.sql().run(invalid_json).await;
+    // Neither the row with a null region nor the one with invalid JSON yields a topic.
     expected[2] = "2 events that no route delivers";
     assert_resend_exits(&fixture.settings, "--all --dry-run", 0, &expected);
 }
@@ -90,6 +94,7 @@ async fn a_key_with_parked_events_is_reported_as_omitted(server: Server) {
     fixture.database.sql().run(oversized).await;
     fixture.database.wait_parked([5]).await;
 
+    // Key `a` has the events 1, 2 and the parked 5, so all three are omitted. Only the two events of key `b` can be resent.
     let omitted = "3 events whose key has parked events";
     for arguments in ["--key a --dry-run", "--key a", "--key a --no-wait"] {
         let expected = ["resend      0 events", omitted, "`pgoutbox parked list"];
@@ -185,6 +190,7 @@ async fn a_database_url_and_an_invalid_time_are_explained(server: Server) {
     let fixture = Fixture::new(server, "misuse").await;
     fixture.insert_events("order", "a", 1..=1).await;
 
+    // For `resend`, `--url` is the relay's HTTP endpoint. A database URL must be ignored with a hint that omits its password.
     let arguments = "--all --dry-run --url postgres://me:hunter2@127.0.0.1/staging";
     let output = assert_resend_exits(&fixture.settings, arguments, 0, &["is ignored", "`-c FILE`"]);
     assert!(!output.contains("hunter2"), "{output}");
