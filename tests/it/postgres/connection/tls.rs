@@ -52,8 +52,8 @@ async fn certificates_are_verified_on_both_connections(server: Server) {
     let certificates = Certificates::new("ours", HOST);
     let postgres = start_postgres_with_tls(server, &certificates).await;
     let database = Database::create_on(&postgres.cluster(), "verify").await;
-    // `relay_url` has the host `127.0.0.1`, which the certificate does not name.
 
+    // `relay_url` has the host `127.0.0.1`, which the certificate does not name.
     let url = format!(
         "{}?{}",
         database.relay_url(),
