@@ -92,8 +92,8 @@ async fn a_sequence_that_hands_out_blocks_is_reported(mut fixture: Fixture) -> S
         expect_equal(&check_output(&fixture).contains("out of order"), &false)?;
     }
 
-    // Simulate two application instances that alternate, with blocks of sequence values that start at 51 and at 1. The events must
-    // still arrive in the order of their transactions, although `seq` would put event 2 first.
+    // Simulate two application instances that alternate, with blocks of sequence values that start at 51 and at 1. The fix for
+    // `INCREMENT BY` has added a serial column. The relay must order by that column, because `seq` would put event 2 first.
     for (n, seq) in [(1, 51), (2, 1), (3, 52)] {
         fixture
             .run_sql(&format!(
