@@ -56,8 +56,8 @@ pub struct MissingEvents {
     pub destination: Option<String>,
     /// The ID of the first missing event. It is empty if that is unknown, as in an entry for a whole table.
     pub event: String,
-    /// The sort position of the key's newest missing row, in the order in which a resend reads the rows. A repair must resend up to
-    /// that row. It is 0 if the position is unknown.
+    /// How far a repair must resend the key, as a value of the sort key by which a resend orders the key's rows. A higher value
+    /// stands for a newer event, and 0 means unknown.
     pub place: i64,
     pub cause: IncompleteCause,
 }
