@@ -23,7 +23,7 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 
 /// Sending stops this long before the lease expires, so that requests in flight can complete.
 const SEND_MARGIN: Duration = Duration::from_secs(2);
-/// Separates the processes in `held_by`. There are several if a new shard has inherited their leases.
+/// Separates the processes in `held_by`. There are several if a new shard has inherited the leases of the shards it replaces.
 const HOLDER_SEPARATOR: &str = "; ";
 
 /// How often the background task checks whether the lease needs renewing.
@@ -60,14 +60,15 @@ pub async fn inherit(
 /// Dropping it ends the task and moves `owned_until` to the present, which stops all sending.
 #[derive(Debug)]
 pub struct LeaseRenewal {
-    /// The deadline after which the relay must stop sending. A [`Now`] is any time on both the monotonic and the wall clock.
+    /// The deadline after which the relay must stop sending. Despite its name, a [`Now`] can be in the future: it is
+    /// one point in time on both the monotonic and the wall clock.
     pub(super) owned_until: watch::Sender<Now>,
     _task: JoinSet<()>,
 }
 
 impl LeaseRenewal {
     /// Starts the task for a lease that was taken at `leased_at`. It opens a connection for each renewal.
-    /// `holder` has the relay's name, its epoch, and the run of the server during which it took the lease.
+    /// `holder` has what a renewal must verify: the relay's name, its epoch, and an SQL condition that the server has not restarted.
     pub(super) fn start(
         settings: Settings,
         application_name: String,
@@ -92,7 +93,8 @@ impl LeaseRenewal {
             loop {
                 sleep(CHECK_INTERVAL).await;
                 let now = Now::read();
-                // The holder's own writes usually renew the lease, so this task waits until half of it has elapsed.
+                // The holder's own writes usually renew the lease, so this task waits until only half of it remains. The deadline
+                // is `SEND_MARGIN` before the lease expires, so by then it is half a lease minus that margin away.
                 let is_half_elapsed =
                     (now + (LEASE_DURATION / 2 - SEND_MARGIN)).has_reached(*deadline.borrow());
                 if !is_half_elapsed {

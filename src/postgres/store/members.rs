@@ -14,6 +14,9 @@ use crate::primitives::failure::Failure;
 
 /// Selects a [`Member`] for each relay of the set `$1`. The membership is in the JSON column `resend` of the relay's second
 /// row, `<slot>/state`. Rows are converted to JSON, because the table of an earlier release may lack some columns.
+///
+/// A relay is running if its polling lease (`held_until`) has not expired, or if its slot is active. A relay without a membership
+/// forms a set that is named after its slot.
 const MEMBERS_SQL: &str = "\
 SELECT relay.slot, shard,
        coalesce((to_jsonb(relay) ->> 'held_until')::timestamptz > clock_timestamp(), false)
@@ -69,7 +72,7 @@ impl Members {
         session.read("reading `pgoutbox.relay`", MEMBERS_SQL, &[&set]).await.map(Self)
     }
 
-    /// Returns the number of shards that the outbox is divided into now, or `None` if no such shard is stored.
+    /// Returns the number of shards that the outbox is divided into now, or `None` if the set has no members except pending ones.
     pub fn count(&self) -> Option<u32> {
         self.0.iter().filter(|it| !it.is_pending()).map(|it| it.shard().count).max()
     }

@@ -31,7 +31,7 @@ pub(super) fn mirrored_snapshot(state: &State) -> Option<&PgSnapshot> {
 /// the table in the publication, so that a change can be detected.
 pub(super) fn mirrored_fingerprints(state: &State) -> BTreeMap<String, String> {
     let mirrored = state.registry.tables.values().filter_map(|entry| {
-        // Format 1 knows only the part before `#`.
+        // The current format can append further details after a `#`. A format 1 binary computes only the part before it.
         let fingerprint = entry.fingerprint.as_ref()?.split('#').next()?;
         // This suffix tells a format 1 binary that rows may have been missed, which keeps it from advancing its snapshot.
         let suffix = if entry.pin.is_some() { "/?" } else { "" };
@@ -44,8 +44,8 @@ pub(super) fn mirrored_fingerprints(state: &State) -> BTreeMap<String, String> {
 ///
 /// - `lsn`: the position after the current one, from which the earlier release numbers its events;
 /// - `held`: the snapshot of each pinned table, by its SQL name;
-/// - `once`: a backfill that starts at the snapshot `from`. `is_copy` says that it reads all existing rows, and the
-///   empty `only` that no condition limits them.
+/// - `once`: a backfill that starts at the snapshot `from`. `is_copy` says that it reads all existing rows. `only` can
+///   limit the rows with an SQL condition per table, and is left empty.
 pub(super) fn mirrored_polling(state: &State) -> Option<String> {
     let Checkpoint { source: Source::Tables, position, progress, .. } = &state.checkpoint else {
         return None;
@@ -55,7 +55,8 @@ pub(super) fn mirrored_polling(state: &State) -> Option<String> {
     let pinned_snapshots: BTreeMap<_, _> =
         pinned.map(|entry| (entry.name.sql(), &entry.progress.snapshot)).collect();
 
-    // No backfill is requested if any table is polled by its status column (`mark`).
+    // Pinned tables call for a backfill. Format 1 has only one, for all tables and by snapshot, so none is requested if any table
+    // is polled by its status column (`mark`) instead.
     let is_backfill = !pinned_snapshots.is_empty() && entries().all(|entry| entry.mark.is_none());
     let backfill = is_backfill.then(
         || json!({"is_copy": progress.snapshot.is_empty(), "from": progress.snapshot, "only": {}}),

@@ -22,7 +22,7 @@ use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug)]
 pub struct StateOwner {
-    /// The slot, the epoch and the server run that every write checks.
+    /// What every write checks: the relay's slot name, the epoch, and the *server run*, which identifies the server's last start.
     pub holder: EpochHolder,
     /// How long each write extends the lease. It is zero while streaming, because the slot then keeps other processes out.
     pub lease: Duration,
@@ -97,6 +97,8 @@ impl StateOwner {
             let mut state = self.state.clone();
             change(&mut state);
             let exemptions = self.discarded_receipts.pending();
+            // Exempt the rows whose receipts were discarded in the same write that may advance the progress past them. The exemption
+            // reaches from the stored progress to the server's current transaction ID and time.
             if exemptions.affects(&state) {
                 exemptions.apply(&self.state, &mut state, current_receipt_horizon(session).await?);
             }
@@ -132,8 +134,10 @@ impl StateOwner {
         }
     }
 
-    /// Commits a fenced transaction, which flushes the WAL: otherwise a crash could undo an asynchronous commit whose
-    /// event was delivered. Unlike `pg_current_wal_flush_lsn` and the like, this is available on every server.
+    /// Flushes the server's WAL by committing a fenced transaction. Call this before sending rows that were read from a table.
+    ///
+    /// A row that was committed with `synchronous_commit = off` is visible before it is on disk, so a crash could otherwise undo it
+    /// after its event was delivered. Unlike WAL functions such as `pg_current_wal_flush_lsn`, a commit works on every server.
     pub async fn flush_wal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if sabotage::active(Fault::SkipFlush) {
             return Ok(());
@@ -178,6 +182,7 @@ impl StateOwner {
                 && stored.row.epoch == self.holder.epoch
                 && stored.writer_xid != Some(self.writer_xid)
         });
+        // `current_state` is `None` if a release with an older storage format has taken over since.
         let Some((state, writer_xid)) =
             newer.and_then(|stored| stored.current_state().cloned().zip(stored.writer_xid))
         else {

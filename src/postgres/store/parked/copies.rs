@@ -49,10 +49,11 @@ impl EpochHolder {
         &self,
         session: &SqlSession,
     ) -> Result<HashSet<TableName>, Failure> {
-        self.tables_where(session, "true").await
+        let every_event = "true";
+        self.tables_where(session, every_event).await
     }
 
-    /// Returns the tables that have queued events, which are those that [`Self::remove_copies`] may remove.
+    /// Returns the tables that have events in a queue. [`Self::remove_copies`] has no effect on any other table.
     pub async fn tables_with_queues(
         &self,
         session: &SqlSession,
@@ -96,8 +97,10 @@ impl EpochHolder {
     /// The read may return an earlier event of a copy's key, which would otherwise queue behind the copy. A copy stays if
     /// an event that exists only in the store follows it in its queue, because that event would overtake it.
     ///
-    /// - The slot streams the events from `repeated_from` on again after the read, so they do not make a copy stay.
-    /// - Copies before `kept_before` stay, and so keep their commit order, unless the read has an earlier row of their key.
+    /// - `repeated_from` is the position from which the slot streams events again after the read. A stored event at or after it
+    ///   will be sent again behind the rows that were read, so it does not prevent the removal of the copies ahead of it.
+    /// - `kept_before`, if given, protects the copies before that position. They are in commit order, which a read of the table
+    ///   cannot reproduce. They are still removed if the read will return an earlier row of their key.
     /// - A dry run fails for the same reasons as a real one, but removes nothing.
     pub async fn remove_copies(
         &self,
@@ -122,9 +125,11 @@ impl EpochHolder {
                 )
             },
         );
-        // `is_tail` is never NULL, so a dry run evaluates everything and selects nothing.
+        // The query below deletes the events `WHERE is_tail`. A dry run tests `is_tail IS NULL` instead, which is never true, but
+        // still makes the server evaluate the whole query.
         let dry_run_test = if is_dry_run { " IS NULL" } else { "" };
-        // The window runs through each queue from its end. `is_tail` holds for the copies up to the first event that must stay.
+        // `matched` has the table's stored events, with `is_copy` set for the copies. The window function walks each queue backwards,
+        // so `is_tail` holds for a copy if every event behind it is either a copy too, or will be streamed again.
         let sql = format!(
             "SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
@@ -290,7 +295,8 @@ impl EpochHolder {
         for old in stored_names.iter().filter(is_unknown) {
             let mut candidate_renames = Vec::new();
             for table in tables().filter(may_be_renamed) {
-                let matched = self.matching_cte_sql(table, old, "true");
+                let every_row = "true";
+                let matched = self.matching_cte_sql(table, old, every_row);
                 let sql = format!("{matched} SELECT 1 FROM matched WHERE is_copy LIMIT 1");
                 if session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await? {
                     candidate_renames.push((old.clone(), table.name.clone()));
@@ -309,7 +315,8 @@ impl EpochHolder {
     /// - `present`: the hashed values of the rows of `table` that meet `condition` and have one of those IDs;
     /// - `matched`: all of `stored`, with `is_copy` set if such a row has the same values.
     fn matching_cte_sql(&self, table: &Table, name: &TableName, condition: &str) -> String {
-        // This finds a column in a stored event's arrays, and hashes its unescaped value. An omitted value has only its length.
+        // A stored event has its row as parallel arrays of column names and values. This finds one column there, and hashes its
+        // unescaped value. A value that was too large to store has only its length, which `hash_sql` returns for large values too.
         let hashed_stored_value = |name: &str| {
             format!(
                 "(SELECT coalesce(length, {}) FROM unnest(column_names, column_values, column_lengths) AS stored (name, raw, length),
@@ -318,6 +325,7 @@ impl EpochHolder {
                 hash_sql("value"), escaped_forms_sql(name)
         )
         };
+        // This applies `hash_column` to each of the compared columns, and joins the expressions into an SQL list.
         let digest_list = |hash_column: &dyn Fn(&str) -> String| {
             let columns =
                 digest_columns(&table.shape).filter_map(|index| table.shape.columns.get(index));
@@ -339,13 +347,24 @@ impl EpochHolder {
     }
 }
 
-/// Returns a query for the hashed IDs of each key in which a row that is not stored precedes one that is. It needs the
-/// relations of [`EpochHolder::matching_cte_sql`]. Returns `None` if the order or the key of rows cannot be expressed in SQL.
+/// Returns a query for the hashed event IDs of all *preceded* keys. A key is preceded if, among its rows that meet `condition`, one
+/// without a copy comes before one with a copy. That row would queue behind the newer copy, so the key's copies cannot be kept.
+///
+/// The query needs the relations of [`EpochHolder::matching_cte_sql`]. Returns `None` if the order or the key of rows cannot be
+/// expressed in SQL.
 fn preceded_copies_sql(table: &Table, condition: &str) -> Option<String> {
     let (xid, order) = table.xid_and_order_sql()?;
-    // The arguments are a row's hashed ID (0), its key (1), its order value (2, called `place`) and the table (3). `early`
-    // has the rows up to the last one that is stored, and `judged` compares the places within each key.
-    // If any row lacks its transaction ID or order value, all keys count, because the backfill may then repeat delivered rows.
+    let hashed_id = hashed_column_sql(&table.id_column);
+    let key_hash = table.infallible_key_hash()?;
+    // The query reads from the inside out. `{0}` is `hashed_id`, `{2}` the table's identity or serial column, and `{3}` the table.
+    //
+    // 1. `pending` has the rows that meet `condition`, with their value of that column as `place`.
+    // 2. `counted` has the number of copies of each ID. Rows can share an ID, and are `is_stored` only if all of them have a copy.
+    // 3. `early` drops the rows after the last stored one, which cannot precede a copy.
+    // 4. `judged` compares each key's first row without a copy to its last row with one.
+    //
+    // If any row lacks its transaction ID or its `place`, all keys count as preceded, because the backfill may then also send rows
+    // that were already delivered.
     Some(format!(
         "SELECT id FROM (
              SELECT id, bool_or(place IS NULL) OVER same_key
@@ -356,7 +375,7 @@ fn preceded_copies_sql(table: &Table, condition: &str) -> Option<String> {
                    WHERE place IS NULL OR place <= (SELECT max({2}) FROM {3} WHERE {condition} AND {0} IN (SELECT id FROM stored))) AS early
              WINDOW same_key AS (PARTITION BY key)) AS judged
          WHERE is_preceded OR EXISTS (SELECT FROM {3} WHERE {condition} AND ({xid} IS NULL OR {2} IS NULL))",
-        hashed_column_sql(&table.id_column), table.infallible_key_hash()?, order, table.name.sql()
+        hashed_id, key_hash, order, table.name.sql()
     ))
 }
 
@@ -372,7 +391,7 @@ fn hashed_column_sql(column: &str) -> String {
     hash_sql(&format!("concat({})", escape_identifier(column)))
 }
 
-/// Returns the event's value of the table's order column, or `None` if the event was stored without one.
+/// Returns the event's value of the table's identity or serial column, or `None` if the event was stored without one.
 fn order_value(table: &Table, stored: &ParkedEvent) -> Option<i64> {
     let column = stored.event.shape.column_index(table.order_column.as_ref()?)?;
     let Value::Text(text) = stored.event.tuple.value(column)? else { return None };

@@ -4,6 +4,8 @@
 //! which means that an older event of the key is queued behind the copy. The row must then be sent again, or the key would
 //! end on that older event. Rows and copies are matched by a *digest*, which is a hash of the event.
 //! [`Digests`] is a multiset of them, whose `remove_event` removes one occurrence and returns whether there was one.
+//!
+//! Which of two events is older follows from the table's *order column*, its identity or serial column.
 
 use std::collections::{HashMap, HashSet};
 
@@ -52,6 +54,7 @@ impl CopyFilter {
 
     /// Adds the digests of dead and skipped events. Those that were already added as copies are not counted twice.
     pub fn add_discarded(&mut self, digests: &[u64]) {
+        // All removals come first. In a single loop, the second of two equal digests would remove the first one again.
         for &digest in digests {
             self.always_omitted.remove(digest);
         }
@@ -77,7 +80,8 @@ impl CopyFilter {
         if self.parked.remove_event(row) {
             return key.is_some_and(|key| self.rewound_keys.contains(&key));
         }
-        // This row will queue behind the copies of its key, although it precedes those that are still to be read.
+        // This row has no copy, so it is sent, and queues behind the copies of its key. Any copy whose row the read has yet to reach
+        // is newer than this row, so the key is now rewound.
         if let Some(key) = key
             && self.newest_copies.contains_key(&key)
         {

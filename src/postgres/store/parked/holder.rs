@@ -31,14 +31,15 @@ pub struct EpochHolder {
     /// The run of the server, from its start to its shutdown, in which the epoch was taken. A restart or failover fences
     /// this holder too.
     pub server_run: ServerRun,
-    /// Whether the session confirms positions to a slot. One that only polls must not call PostgreSQL's WAL functions.
+    /// Whether the session confirms positions to a slot. A session that only polls must not call PostgreSQL's WAL
+    /// functions, because polling has to work on servers that do not offer them.
     pub is_streaming: bool,
     /// Determines which bytes must be escaped in this database's text columns.
     pub(super) encoding: TextEncoding,
 }
 
 impl EpochHolder {
-    /// Raises the epoch without reading the relay's progress.
+    /// Takes ownership of the parked events alone, without reading or writing the rest of the relay's state. Only tests need this.
     #[cfg(feature = "internals")]
     pub async fn take(session: &SqlSession, slot: &str) -> Result<Self, Failure> {
         Self::raise_epoch(session, slot, ServerRun::read(session).await?).await
@@ -97,11 +98,12 @@ impl EpochHolder {
         )
     }
 
-    /// Returns the barrier of the session's writes so far. Once the stream has reached that position, they survive any
-    /// failover that the slot survives.
+    /// Returns the barrier of the session's writes so far, which is the current end of the WAL. Once the replication stream has
+    /// reached that position, the writes are on every standby server to which the slot can fail over.
     pub async fn barrier(&self, session: &SqlSession) -> Result<Lsn, Failure> {
         if !self.is_streaming {
-            // Polling need not wait: it stores its progress later in the same WAL, so no standby has that without these writes.
+            // Polling needs no barrier. Its progress is written after these writes, to the same WAL, so any standby server that has
+            // the progress has the parked events too.
             return Ok(Lsn::ZERO);
         }
         // The SQLSTATE is dropped, because the caller would take it as proof that the preceding write has failed.

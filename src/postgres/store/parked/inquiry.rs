@@ -13,10 +13,13 @@ use crate::primitives::timestamp::Timestamp;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// Selects the result of [`undelivered_before`]. The arithmetic tests whether `xid` precedes `$3`, modulo 2^32.
+/// Selects the result of [`undelivered_before`], where `$2` is the time and `$3` the transaction ID.
+///
+/// - `class` is the kind of the event's last failure, or NULL if the event only waits behind another.
+/// - Transaction IDs wrap around, so `xid` precedes `$3` if their distance modulo 2^32 (`& 4294967295`) is below 2^31.
 ///
 /// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in place of the commit time,
-/// and a restored one has the transaction ID of another server.
+/// and an event from a restored dump has the transaction ID of another server.
 const UNDELIVERED_SQL: &str = "\
 SELECT count(*) OVER (), id, reason, fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient FROM pgoutbox.parked
 WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
@@ -32,6 +35,7 @@ pub async fn blocking_event(
     let position = place.commit_lsn.to_string();
     let ordinal = i64::from(place.ordinal);
     // The event (`own`) also waits for the events of its key that have no route. They are in a queue without a sink.
+    // `queue_hash_sql` computes that queue's `unit_hash`, from the NULL sink and the key in `unrouted`, and the table's name in `own`.
     let sql = format!(
         "SELECT head.id, head.reason FROM pgoutbox.parked AS own
          CROSS JOIN LATERAL (SELECT NULL::text AS sink, own.key, own.commit_lsn, own.ordinal) AS unrouted
@@ -49,9 +53,10 @@ pub async fn blocking_event(
 
 /// Summarizes the stored events, other than skipped ones, that were committed by `time` or before the transaction `xmax`.
 ///
-/// Returns `None` if there are none, and otherwise `(count, id, reason, are_all_transient)`. The last says that all of them
-/// only wait for an unavailable destination. `id` and the rejection `reason` are those of the oldest event that has another
-/// problem, or else of the oldest event.
+/// Returns `None` if there are none, and otherwise `(count, id, reason, are_all_transient)`:
+///
+/// - `are_all_transient` says that the events only wait for an unavailable destination, so that none needs an operator.
+/// - `id` and the rejection `reason` describe one example: the oldest event whose failure is not transient, or else the oldest.
 pub async fn undelivered_before(
     session: &SqlSession,
     slot: &str,

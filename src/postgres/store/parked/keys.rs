@@ -24,7 +24,7 @@ pub struct StoredIdentity {
     pub key: ReceiptKey,
     /// The value of the row's creation time column, or `None` if that is unknown.
     pub created: Option<Timestamp>,
-    /// The transaction that last wrote the stored row.
+    /// The transaction that last wrote the event's row in `pgoutbox.parked`.
     pub xmin: u32,
     /// Whether the event is still parked, rather than skipped or a dead letter, and so has no receipt yet.
     pub is_waiting: bool,
@@ -55,7 +55,8 @@ pub async fn stored_identities<'a>(
             )
         }
     };
-    // The outbox row is stored as parallel arrays. The JSON has its timestamp columns, as `creation_time` expects them.
+    // The outbox row is stored as parallel arrays of column names, types and values. The subquery turns each of its timestamp columns
+    // into `[name, type, value]`, and `creation_time` picks one of those.
     // The column `fate` says whether the event is parked, skipped or a dead letter.
     let sql = format!(
         "SELECT table_schema, table_name, id, xmin,
@@ -74,7 +75,8 @@ pub async fn stored_identities<'a>(
         let [schema, table, id, xmin] =
             [0, 1, 2, 3].map(|column| unescape_string(row.get(column).unwrap_or_default()));
         let table = TableName { schema, table };
-        let created = config(&table).and_then(|config| creation_time(config, row.get(4)?));
+        let timestamps_json = row.get(4);
+        let created = config(&table).and_then(|config| creation_time(config, timestamps_json?));
         let key = ReceiptKey::new(id.as_bytes(), created);
         let xmin = xmin.parse().unwrap_or_default();
         let is_waiting = row.get(5) == Some("t");
