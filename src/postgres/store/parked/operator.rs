@@ -4,8 +4,9 @@
 //! ordering key, which `unit_hash` identifies. A `dead` or `skipped` one has been set aside. Stored texts are escaped if the
 //! database's encoding cannot represent them.
 //!
-//! Changes go through an [`EpochHolder`], the caller's claim to own the relay. Its `execute_fenced` binds `$1` and `$2`,
-//! defines the relation `holder`, which has the relay's slot only while that claim is valid, and returns the changed places.
+//! Changes go through an [`EpochHolder`], the caller's claim to own the relay. Its `execute_fenced` runs a statement, and returns
+//! the places of the changed rows. It reserves `$1` and `$2` for checking the claim, so the statement's own parameters start at `$3`.
+//! The statement must call the table `kept`, and join the relation `holder`, which has a row only while the claim is valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +58,7 @@ impl FilterParameters {
             let stored = texts.iter().map(|text| encoding.escape(text.as_bytes()).into_owned());
             (!texts.is_empty()).then(|| plain.map(str::to_owned).chain(stored).collect())
         };
+        // `held` is not a condition. It lists events in the relay's memory, which only `check_unambiguous` needs.
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let has_condition =
             !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some());
@@ -203,6 +205,7 @@ pub async fn show(session: &SqlSession, slot: &str, id: &str) -> Result<Vec<Park
     );
 
     let to_parked_row = |EventWithColumns { line, column_names, column_values, column_lengths }| {
+        // If no lengths are stored, every column gets `None`.
         let lengths = column_lengths.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
         let values = column_names.into_iter().zip(column_values).zip(lengths);
         let column = |((name, value), omitted_bytes)| ParkedColumn { name, value, omitted_bytes };
@@ -287,7 +290,8 @@ pub async fn requeue(
             .await?;
     }
 
-    // Each place is converted to an array of two numbers, so that `min` can find the first of each queue.
+    // `unit` has one row for each queue with a matching event. A place is converted to the array `[LSN as a number, ordinal]`, so
+    // that `min` can find the queue's first one. The outer query formats that as `LSN:ordinal`.
     let sql = format!(
         "SELECT concat('0/0'::pg_lsn + place[1]::numeric, ':', place[2]) AS place
          FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place

@@ -46,7 +46,7 @@ pub(super) async fn read_values(
     max_bytes: usize,
 ) -> Result<Option<Vec<Vec<u8>>>, Failure> {
     let Some(from_where) = row_lookup_sql(session, event, id).await? else { return Ok(None) };
-    // `format` prints a value as its type does; a cast to text may not.
+    // SQL's `format` uses the type's output function, as the slot does. A cast to `text` can give another result, as for `boolean`.
     let text = |name: &String| format!("convert_to(format('%s', {name}), {VALUE_ENCODING_SQL})");
     let names: Vec<_> = columns.iter().map(|name| escape_identifier(name)).collect();
     let texts: Vec<_> = names.iter().map(text).collect();
@@ -65,8 +65,9 @@ pub(super) async fn read_values(
 
 /// Returns a query for the IDs of the rows that retention must keep, because a stored event omits some of their values.
 ///
-/// The events may be of any table, because theirs may have been renamed since they were parked. So may the ID column:
-/// if an event has no column of that name, each of its values with the ID's type counts.
+/// The query considers the stored events of all tables, because `table` may have had another name when they were parked. The ID
+/// column may have been renamed too. So if an event has no column with the current name, the second half of the `UNION` returns
+/// each of its values that has the ID's type.
 pub fn referenced_ids_sql(table: &Table) -> String {
     // An empty schema stands for a logical message, which has no outbox row.
     let omits_values = "table_schema <> '' AND column_lengths IS NOT NULL";
@@ -103,7 +104,8 @@ pub async fn are_stored(
     table: &TableName,
     events: &[&OutboxEvent],
 ) -> Result<Vec<bool>, Failure> {
-    // The database's encoding is not known here, so the query looks for both escaped forms of each ID.
+    // Non-ASCII characters are escaped in some database encodings but not in others. The encoding is not known here, so the query
+    // looks for both forms of each ID.
     let ids = events.iter().filter_map(|it| it.text(Role::Id));
     let mut ids: Vec<_> = ids
         .flat_map(|id| {
@@ -133,7 +135,8 @@ pub async fn are_stored(
 
 /// Returns a query for the IDs of the stored events that meet `condition`, as PostgreSQL prints the ID column of `table`.
 ///
-/// It prefers the stored column value to the event's ID, which may be formatted differently (`char(n)`, timestamps).
+/// The query takes the ID from `column_values` if it can, and otherwise from the column `id`. The latter has the ID as the relay
+/// formats it, which differs from PostgreSQL's text for types such as `char(n)` and timestamps.
 fn stored_ids_sql(table: &Table, condition: &str) -> String {
     format!(
         "SELECT coalesce((SELECT CASE WHEN is_escaped THEN {} ELSE value END

@@ -3,6 +3,9 @@
 //! The parked events of one sink, table and ordering key form a *queue*. The SQL calls it a `unit`, and `unit_hash`
 //! identifies it. The column `fate` has an event's state. A `parked` event waits in its queue, and a `dead` or `skipped` one
 //! has been set aside. A `halted` one is stored only for operators to see, and unlike the others is not settled.
+//!
+//! Stored texts have escapes for the bytes that a text column cannot hold. A value that is too large to store is *omitted*, and is
+//! read from the event's outbox row when the event is loaded.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -32,6 +35,7 @@ const MAX_SHAPES_SEARCHED: usize = 32;
 
 /// Selects the first event of each queue, and the number of its events. An event without a key has a queue of its own.
 fn queues_query() -> String {
+    // This subquery finds the rows of the slot `$1` at the `commit_lsn` and `ordinal` of `unit`.
     let rows_at_first_place = rows_at_place_sql("$1", "unit");
     // Each place is converted to an array of two numbers, so that `min` can find the first of each queue.
     format!(
@@ -76,6 +80,7 @@ pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueS
         table: unescape_string(&row.table_name),
         key: unescape_key(row.key.as_deref()),
         first: Place { commit_lsn: row.commit_lsn, ordinal: row.ordinal },
+        // The stored fix is dropped if the destination has a backtick, because part of that name could be shown as a command.
         refusal: row.refusal.without_ambiguous_fix(&row.destination).to_refusal(),
         destination: unescape_string(&row.destination),
         id: unescape_string(&row.id),
@@ -214,11 +219,14 @@ async fn add_declarations(
 
 /// Selects a [`LoadedRow`] for each event to load. It finds the events without their values, and then reads those that fit.
 ///
-/// `wanted` has the start of each page, `first` the event there, and `unit` up to `$4` events of its queue. `total` is the
-/// running sum of their sizes. `$5` limits it, except for the very first event, whose `total` is its own size.
+/// 1. `wanted` has the start of each page, from the LSNs in `$2` and the ordinals in `$3`. `nth` numbers the pages from 1.
+/// 2. `first` is the event at that place in the slot `$1`, which identifies the queue.
+/// 3. `unit` has up to `$4` events of that queue. That is one more than a page, and the extra event only supplies the next place.
+/// 4. `found` adds `total`, the running sum of the sizes. `$5` limits it, except for the very first event, whose `total` is its size.
 ///
-/// `unit_hash` is bounded from both sides instead of compared for equality, so that it stays part of the order. Only the index
-/// `parked_unit` has that order. The primary key would pass over the events of all other keys.
+/// Step 3 must use the index `parked_unit`, which sorts by `unit_hash` and then by place. It therefore bounds `unit_hash` with `>=`
+/// and `<=`. With `=`, the planner would drop that column from the `ORDER BY`, and could choose the primary key, which sorts by
+/// place alone and would scan the events of all other queues too.
 fn pages_query() -> String {
     let event = COLUMNS.map(|(name, _)| format!("event.{name}")).join(", ");
     let rows_at_wanted_place = rows_at_place_sql("$1", "wanted");
@@ -279,8 +287,8 @@ impl<'a> LoadedRow<'a> {
     }
 }
 
-/// Adds an empty page for each queue that no longer exists. Those after the last loaded page get none, because they may
-/// merely have exceeded the byte limit.
+/// Adds an empty page for each queue that no longer exists. A queue that was requested after the last loaded page gets
+/// no empty page, because the byte limit may be the only reason why it returned no events.
 fn add_pages_for_removed_queues(
     page_starts: &[Place],
     mut pages: Vec<ParkedPage>,

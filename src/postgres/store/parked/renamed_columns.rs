@@ -84,7 +84,8 @@ fn find_renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str
         return Vec::new();
     }
 
-    // The unchanged columns split both lists into corresponding runs of other columns. The table's last run comes first.
+    // The unchanged columns split both lists into corresponding runs of other columns. `rsplit` yields them from the end,
+    // so that the last run, to which `ADD COLUMN` appends, has index 0.
     let old_runs = stored.rsplit(|column| has_name(current, column));
     let new_runs = current.rsplit(|column| has_name(stored, column));
     let mut found = Vec::new();
@@ -97,7 +98,8 @@ fn find_renames<'a>(stored: &'a [Column], current: &'a [Column]) -> Vec<(&'a str
             let renamed = if old_run.len() == new_run.len() {
                 new_run.get(index).filter(has_same_type)
             } else if is_type_unique(old_run) && is_type_unique(new_run) {
-                // At the end of the table, a column that follows a dropped one may have been added since.
+                // In the last run, the search stops at a dropped column. That could be the stored column itself, and a later one of the
+                // same type would then be a new column rather than a renamed one.
                 new_run
                     .iter()
                     .take_while(|other| !is_last_run || other.type_oid != DROPPED_TYPE_OID)

@@ -4,6 +4,7 @@
 //! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it.
 //! Updates go through [`EpochHolder::execute_fenced`]. It binds the slot to `$1`, and to `$2` the *epoch*, a number that each
 //! takeover raises. It also defines the relation `holder`, which has a row only while the caller owns the relay.
+//! In these statements, `kept` is the stored row, and `given` has its new values.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ const MAX_PAGE_EVENTS: usize = 1000;
 /// A page ends with the event that reaches or exceeds this total size.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// A row's primary key within its slot: `commit_lsn`, `ordinal` and `id_hash`.
+/// A row's primary key within its slot: `commit_lsn` and `ordinal`, which form the event's place, and `id_hash`, a hash of its ID.
 type Cursor = (Lsn, i64, i64);
 
 /// The cursor that precedes every row.
@@ -79,6 +80,7 @@ pub async fn reroute(
             let is_renamed =
                 column_cache.update_column_names(session, &mut row.stored, holder.encoding).await?;
             let mut event = read::decode_event(&config.source, &row.stored, &mut shape_cache);
+            // An assignment is an event's sink, destination and ordering key. This one follows from the current configuration.
             let mut assignment = rerouter.assign(&event);
             // The route or the key may depend on a value that was too large to store, and must be fetched from the outbox row.
             if row.stored.has_omitted_values()
@@ -88,7 +90,8 @@ pub async fn reroute(
                 assignment = rerouter.assign(&event);
             }
 
-            if is_renamed || assignment != Assignment::of(&event) {
+            let stored_assignment = Assignment::of(&event);
+            if is_renamed || assignment != stored_assignment {
                 changes.push(change_record(&row, &assignment, holder.encoding));
             }
             unmapped_tables.extend(unmapped_table(&event));

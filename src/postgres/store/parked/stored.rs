@@ -57,8 +57,9 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
 
 /// An SQL condition for the dead letters that still wait for their dead-letter destination.
 ///
-/// Such an event has its original rejection appended to the column `class`, as JSON after a space. That needs no new
-/// column, and an earlier release reads the unknown class as `fixable`.
+/// The column `class` normally has only the kind of the latest failure, such as `transient`. Such an event has its original
+/// rejection appended, as JSON after a space. That needs no new column, and an earlier release treats the unknown value as
+/// `fixable`, the class of failures that need an operator.
 pub(super) const IS_PENDING_DEAD_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 
 /// The columns that [`StoredRefusal`] has.
@@ -66,7 +67,7 @@ pub(super) const REFUSAL_COLUMNS: [&str; 7] =
     ["code", "reason", "fix", "class", "attempts", "first_tried_at", "last_tried_at"];
 
 /// A row of `pgoutbox.parked`, without the columns that the server computes. It is written as JSON, and read as JSON or
-/// [column by column](decode). Its texts are escaped, except as `is_escaped` says.
+/// [column by column](decode). Its names, IDs and keys are always escaped, and `column_values` only if `is_escaped` is set.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredEvent<'a> {
     pub(super) commit_lsn: Lsn,
@@ -235,8 +236,9 @@ fn unescaped_text(text: &str) -> Cow<'_, str> {
 }
 
 impl StoredRefusal {
-    /// Drops the fix if `destination` contains a backtick. Version 0.1 stored fixes with the destination unescaped,
-    /// so part of it could be shown as a command. The next delivery attempt supplies a new fix.
+    /// Drops the fix if `destination` contains a backtick. In a fix, backticks enclose a command for the operator to run. A fix that
+    /// version 0.1 stored quotes the destination unescaped, so part of that name could be shown as such a command.
+    /// The next delivery attempt supplies a new fix.
     pub(super) fn without_ambiguous_fix(self, destination: &str) -> Self {
         if destination.contains('`') { Self { fix: None, ..self } } else { self }
     }
@@ -277,6 +279,7 @@ impl StoredRefusal {
     pub(super) fn to_refusal(&self) -> Option<Refusal> {
         let Self { code, reason, fix, class, attempts, .. } = self;
         let class = class.as_deref()?;
+        // Only a dead letter that still waits for its destination has JSON after the class. For any other, `null` parses as `None`.
         let (class, dead_letter_json) = class.split_once(' ').unwrap_or((class, "null"));
         let mut failure = Failure::new(parse_class(class), reason.as_ref()?);
         if let Some(code) = code {

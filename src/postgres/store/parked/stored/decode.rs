@@ -111,6 +111,7 @@ fn nullable_cows(texts: Vec<Option<&str>>) -> Vec<Option<Cow<'_, str>>> {
     texts.into_iter().map(nullable_cow).collect()
 }
 
+/// Converts `column_lengths`, which has the length of each value that was too large to store, and `None` for the other values.
 fn lengths_as_u32(lengths: Vec<Option<i64>>) -> Result<Vec<Option<u32>>, TryFromIntError> {
     lengths.into_iter().map(|length| length.map(u32::try_from).transpose()).collect()
 }
