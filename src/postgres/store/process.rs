@@ -63,10 +63,10 @@ impl ThisProcess {
 /// Returns when the process started, in clock ticks since boot. It is empty for a zombie, and `None` if it is not visible.
 fn start_time(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The program's name is in parentheses and may contain anything, so the fields are counted from its end.
+    // The program's name is in parentheses and may contain anything, so the fields are counted from the last `) `.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     let is_zombie = fields.next()? == "Z";
-    // The state was field 3 in proc(5), and 18 fields lie between it and `starttime`.
+    // In proc(5), the state that was just read is field 3, and `starttime` is field 22, so 18 fields are skipped.
     Some(if is_zombie { "" } else { fields.nth(18)? }.to_owned())
 }
 
@@ -84,6 +84,7 @@ mod tests {
         let me = ThisProcess::with_boot_id(Some("here"));
         assert!(!me.can_prove_exit_of(&me.name), "{me:?}");
         assert!(me.can_prove_exit_of(&predecessor(&me)));
+        // This is the name of a process on this machine with the PID `i32::MAX`, which Linux never assigns.
         let unused_pid =
             format!("{IDENTITY_SEPARATOR}{}{}/1", me.pid_scope.as_ref().unwrap(), i32::MAX);
         assert!(me.can_prove_exit_of(&unused_pid));

@@ -3,7 +3,7 @@
 //!
 //! A relay has two rows in `pgoutbox.relay`. The one named after its slot has the `epoch`, which every takeover increments.
 //! The other, `<slot>/state`, has the *registry* in its column `resend`: a JSON document with one *entry* per table.
-//! State is *trusted* if it was written in this database. That from a restored dump is not, and its OIDs mean nothing.
+//! State is *trusted* if it was written in this database. State from a restored dump is not, and its OIDs mean nothing.
 //!
 //! In a [`StoredState`], `row` is the first row, and `saved_state` is the content of the second. Releases with the older
 //! storage format update only the first, so `current_state` returns the second only if no such release has run since.
@@ -61,7 +61,8 @@ pub fn status_column_conflict(
     };
     let polls_same_rows = |relay: &&StoredState| relay.entry(table).is_some_and(competes);
 
-    // The shards of a set divide the rows, and `reshard` runs only one set at a time.
+    // Relays of the same set never conflict: its shards divide the rows, and during a `reshard` the old and the new shards do not
+    // run at the same time.
     let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, StoredState::set_name);
     let other =
         relays.iter().filter(|relay| relay.set_name() != set).find(polls_same_rows)?.set_name();
@@ -123,6 +124,7 @@ pub async fn explain_missing_tables(
     session: &SqlSession,
     coverage: &mut Coverage,
 ) -> Result<(), Failure> {
+    // `omissions` has a failure for each thing that the publication lacks, and `missing` has the indexes of those about missing tables.
     for (index, name) in &coverage.missing {
         if let Some(failure) = coverage.omissions.get_mut(*index) {
             *failure = missing_table_failure(session, name).await?;
@@ -203,6 +205,7 @@ pub async fn recently_processed_at(
     session: &SqlSession,
     slot: &str,
 ) -> Result<Option<String>, Failure> {
+    // Until a relay has stored progress, `published_at` equals `created_at`, which does not count.
     let sql = "SELECT published_at::text FROM pgoutbox.relay
                WHERE slot = $1 AND polled IS NULL AND published_at > greatest(now() - interval '1 hour', created_at)";
     Ok(session
@@ -266,7 +269,8 @@ impl StoredState {
         Ok(session.query_opt("looking up a publication", sql, &[&oid]).await?.map(|row| row.get(0)))
     }
 
-    /// Whether a slot with the relay's name can belong to it. A polling relay usually has none, so it would be another client's.
+    /// Whether a slot with the relay's name can be the relay's own. A polling relay has a slot only if its state says so
+    /// (`owns_slot`), as during a change of mode. Otherwise, a slot of that name belongs to another client.
     pub fn may_own_slot(&self) -> bool {
         self.current_state().is_none_or(|state| {
             state.checkpoint.source == Source::Slot || state.checkpoint.owns_slot
@@ -279,7 +283,8 @@ impl StoredState {
     }
 }
 
-/// Returns the slot of another relay that streams `publication`. Returns `None` if the relay `slot` already has state.
+/// Returns the slot of another relay that already streams the `publication` that the new relay `slot` would use. Only a new relay
+/// is checked, so the result is `None` if `slot` already has state.
 pub async fn other_reader(
     session: &SqlSession,
     slot: &str,

@@ -47,7 +47,8 @@ pub async fn park(
     let mut stored = Vec::with_capacity(events.len());
     for event in events {
         let row = StoredEvent::new(event, holder.encoding);
-        // An oversized value is not stored, so a retry must read it from the outbox row. Only `parked` events are retried from here.
+        // An oversized value is not stored, so a retry must read it from the outbox row. That concerns only `parked`
+        // events, because the relay does not load the others to retry them.
         let needs_outbox_row = event.state == ParkedState::Parked && row.has_omitted_values();
         if !needs_outbox_row || outbox_row::exists(session, &event.event, &event.id).await? {
             stored.push(row);
@@ -77,6 +78,7 @@ fn upsert_sql() -> String {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let given = COLUMNS.map(|(name, _)| format!("given.{name}")).join(", ");
     let column_definitions = COLUMNS.map(|(name, kind)| format!("{name} {kind}")).join(", ");
+    // On a conflict, the stored refusal stays unless the new row has one, and only a halted event moves to another queue.
     let refusal_assignments = REFUSAL_COLUMNS.map(|name| {
         format!(
             "{name} = CASE WHEN excluded.reason IS NULL THEN kept.{name} ELSE excluded.{name} END"
@@ -85,7 +87,9 @@ fn upsert_sql() -> String {
     let queue_assignments = ["sink", "destination", "key", "unit_hash"].map(|name| {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
+    // `given` is the new row, which has both the route and the table's name.
     let hash = queue_hash_sql("given", "given");
+    // This subquery finds the stored rows of the slot `$1` at the new row's place.
     let rows_at_place = rows_at_place_sql("$1", "given");
 
     format!(
@@ -150,7 +154,8 @@ pub async fn record_rejection(
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
-    update_refusal(session, holder, place, refusal, "fate = kept.fate").await
+    let keep_state = "fate = kept.fate";
+    update_refusal(session, holder, place, refusal, keep_state).await
 }
 
 /// Turns a permanently rejected event into a dead letter. It stays stored, and its key continues without it.
@@ -162,6 +167,8 @@ pub async fn make_dead_letter(
     place: Place,
     refusal: &Refusal,
 ) -> Result<(), Failure> {
+    // `letter` is set if there is a dead-letter destination to reach. Removing the key gives the event a queue of its own, whose
+    // `unit_hash` is computed from `alone`: the stored row as it will be without its key.
     let assignments = match &refusal.letter {
         None => "fate = 'dead'".to_owned(),
         Some(dead_letter) => format!(

@@ -13,10 +13,14 @@ use crate::postgres::store::state::{CreatedRange, Exemption, ReceiptHorizon, Rec
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::receipt::ReceiptBatch;
 
-/// A shared handle to the exemptions that have yet to be stored. It outlives sessions, so that a failed one loses none.
+/// A shared handle to the exemptions that have yet to be stored. It outlives sessions, so the exemptions survive a session's failure.
 #[derive(Clone, Debug, Default)]
 pub struct DiscardedReceipts(Arc<Mutex<PendingExemptions>>);
 
+/// The exemptions that the next write of the state must add.
+///
+/// A stored [`Exemption`] does not list its rows, but bounds them: they come `after` a progress, `before` a transaction ID and
+/// time, and were `created` within some ranges of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingExemptions {
     /// For each table, the period in which receipts were discarded, and the oldest and newest creation time of their rows.
@@ -36,6 +40,7 @@ impl DiscardedReceipts {
             let name = TableName { schema: batch.schema.clone(), table: batch.table.clone() };
             let (known_loss, created) = pending.tables.entry(name).or_insert((loss, batch.created));
             known_loss.until = loss.until;
+            // Widen the range to include the batch. If either range is unknown, so is the result.
             *created = created.zip(batch.created).map(
                 |((oldest, newest), (batch_oldest, batch_newest))| {
                     (oldest.min(batch_oldest), newest.max(batch_newest))
@@ -79,6 +84,7 @@ impl PendingExemptions {
         }
         for (name, (loss, created)) in &self.tables {
             for oid in candidate_table_oids(next, name) {
+                // Partitions can have different progress, so start at that of the one that is furthest behind.
                 let after = Some(stored.least_progress(oid));
                 let created = created.map(|it| vec![it]);
                 next.add_exemption(
@@ -93,8 +99,8 @@ impl PendingExemptions {
 
 /// Returns the OIDs of the relay's tables that an event with this table name can belong to.
 ///
-/// If no table has the name, one was renamed, so all are returned. The exception is the name of a *retired* table, one that
-/// was dropped or removed from the relay, for which none is returned.
+/// If no table has the name, the event's table has been renamed and could be any of them, so all are returned. However, the result
+/// is empty for the name of a *retired* table, one that was dropped or removed from the relay.
 pub(super) fn candidate_table_oids(state: &State, name: &TableName) -> Vec<u32> {
     let mut oids = state.table_oids();
     oids.retain(|oid| state.entry(*oid).is_some_and(|entry| entry.name == *name));

@@ -18,8 +18,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// The maximum length of a relay's list. Once it is full, the relay's retention stops, and a table with further
-/// unaccounted rows keeps its receipts instead of expiring them.
+/// The maximum length of a relay's list. Further unaccounted rows cannot be listed, and so cannot be protected one by one. Once
+/// the list is full, the relay's retention therefore stops, and the receipts of a table with such rows no longer expire.
 pub const MAX_UNACCOUNTED: usize = 10_000;
 
 const READ_ERROR_CONTEXT: &str = "reading the audit results";
@@ -54,8 +54,8 @@ pub struct UnaccountedRow {
     pub table_oid: u32,
     pub table: String,
     pub id: String,
-    /// The *signature* of the table's ID column when the row was found. It changes whenever the text of an ID may have, so
-    /// that `id` may no longer match.
+    /// The *signature* of the table's ID column when the row was found, which is a description of the column rather than its name.
+    /// It changes if the column is converted or replaced. IDs may then be printed differently, so that `id` no longer finds the row.
     #[serde(skip)]
     pub id_column: String,
     pub created_at: Option<Timestamp>,
@@ -88,6 +88,7 @@ pub struct AuditStore<'a> {
 impl UnaccountedRow {
     /// Whether this row was found in `table`, and the table's ID column has since been converted or replaced.
     pub fn has_other_id_column(&self, table: &Table) -> bool {
+        // `member_oids` are those of the table and of its partitions or children.
         (table.member_oids.contains(&self.table_oid) || self.table == table.name.to_string())
             && self.id_column != table.id_signature()
     }
@@ -144,6 +145,7 @@ impl AuditStore<'_> {
                 // A key is shorter than a `u128`, so it occupies the last bytes of the parsed number.
                 let padded = u128::from_str_radix(&key, 16).ok()?.to_be_bytes();
                 let key_bytes = padded.last_chunk::<{ ReceiptKey::BYTES }>()?;
+                // `unpack` iterates over concatenated keys, and these bytes hold exactly one.
                 let key = ReceiptKey::unpack(key_bytes).next()?;
                 let created_at =
                     created_at.and_then(|it| crate::outbox::time_micros(it.as_bytes()));

@@ -25,8 +25,8 @@ pub struct WantedReceipt {
     pub key: ReceiptKey,
     /// The creation time of the event's row, if it is known.
     pub created: Option<Timestamp>,
-    /// A transaction ID. Unless the creation times are known to match, a receipt counts only if a later transaction wrote it.
-    /// An older one belongs to an earlier row with the same ID. `None` accepts any.
+    /// A transaction ID that rules out the receipts of an earlier row with the same event ID: a receipt counts only if a later
+    /// transaction wrote it. This test is skipped if the creation times are known to match, or if this is `None`.
     pub not_before: Option<u32>,
 }
 
@@ -50,6 +50,7 @@ impl WantedReceipt {
     /// Returns an SQL condition for the batches that may have this receipt. It tests the times first, to avoid reading `keys`.
     fn candidate_batches_sql(&self) -> String {
         format!(
+            // The server searches the bytes of `keys` for the 64-bit digest of the event's ID.
             "CASE WHEN {} NOT BETWEEN oldest_created AND newest_created THEN false ELSE position(decode('{:016x}', 'hex') IN keys) > 0 END",
             time_literal(self.created),
             self.key.id
@@ -82,8 +83,9 @@ pub async fn latest_receipts(
                 .filter(|(_, found_at)| is_unresolved(*found_at))
                 .unzip();
 
-            // The scan need not go back beyond the oldest of their receipts. While one of them has no receipt, the minimum is
-            // `None`, and the scan has no such bound.
+            // The source is finished once no event is unresolved. Otherwise, only a batch after the receipts found so far can improve
+            // on them, so the scan need not go back beyond the oldest of those. If some event has no receipt yet, `oldest_found` is
+            // `None`, because that sorts first, and the scan has no lower bound.
             let Some(oldest_found) = found_positions.into_iter().min() else { break };
             let written_from = oldest_found.map(|(time, _)| time);
             let Some(StoredBatch { position, xmin, batch }) =
@@ -121,11 +123,13 @@ async fn next_candidate(
     times.sort_unstable();
     let created = times.first().copied().flatten().zip(times.last().copied().flatten());
 
-    // `width_bucket` counts the wanted times up to a value. A batch spans one of them if more are at or before its newest time
-    // than strictly before its oldest, which the shift by 1 µs achieves. These two binary searches rule out most batches,
-    // however many events are wanted.
+    // This condition tests whether any wanted creation time lies between a batch's `oldest_created` and `newest_created`.
+    //
+    // `width_bucket(x, times)` counts the times that are <= x, with a binary search. If all times are first shifted by 1 µs, it counts
+    // those that are < x. Some time is within the batch's range if more are <= `newest_created` than are < `oldest_created`.
+    // This rules out most batches cheaply, however many events are wanted.
     let spans_a_time = if created.is_some() {
-        let bucket = |column: &str, shift_micros: i64| {
+        let count_times_up_to = |column: &str, shift_micros: i64| {
             let bounds: Vec<_> = times
                 .iter()
                 .flatten()
@@ -133,7 +137,11 @@ async fn next_candidate(
                 .collect();
             format!("width_bucket({column}, '{{{}}}'::timestamptz[])", bounds.join(","))
         };
-        format!("({} > {}) IS NOT FALSE", bucket("newest_created", 0), bucket("oldest_created", 1))
+        format!(
+            "({} > {}) IS NOT FALSE",
+            count_times_up_to("newest_created", 0),
+            count_times_up_to("oldest_created", 1)
+        )
     } else {
         "true".to_owned()
     };

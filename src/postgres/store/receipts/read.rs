@@ -3,6 +3,9 @@
 //! Each stored row is a *batch* of receipts. Its `keys` are digests of the events' IDs and creation times. Batches are indexed
 //! by table and by the time of their write, which usually follows the creation of their outbox rows closely.
 //!
+//! A batch's `outcomes` are the distinct results of its events, which the code calls *dispositions*. `details` has the rest of each
+//! receipt in packed form, with times relative to `settled_from`.
+//!
 //! A table is *retired* if it was dropped or removed from the relay. The state lists it until its receipts have expired.
 
 use serde::Deserialize;
@@ -127,7 +130,7 @@ impl ReceiptSource {
         session.query(ERROR_CONTEXT, &sql, &[]).await
     }
 
-    /// Whether this source has a batch that only rows created before `before` can need.
+    /// Whether this source has a batch that can be deleted once the rows created before `before` no longer need their receipts.
     pub async fn has_expired(
         &self,
         session: &SqlSession,
@@ -142,7 +145,8 @@ impl ReceiptSource {
 
     /// Returns an SQL condition for the batches that were written before `before`, and whose rows were all created before it.
     ///
-    /// The application's clock can date a row later than its receipt. If the creation times are unknown, an hour allows for that.
+    /// If the application's clock is ahead, a row's creation time can be later than the write of its receipt. Unknown creation times
+    /// are therefore assumed to be an hour after the write.
     pub(super) fn expired_sql(&self, before: Timestamp) -> String {
         format!(
             "{} AND coalesce(newest_created, written_at + interval '1 hour') < {}",
@@ -176,8 +180,9 @@ impl ReceiptSource {
 
 /// Whether a table that had this OID and name can be `table` or one of its partitions.
 ///
-/// A rename changes the name, and a restore the OID. Both can happen, so only the relay's other tables, present or past, are
-/// ruled out. They must be, because the tables of different tenants repeat the same serial IDs.
+/// A rename changes the name, and a restore the OID. After both, neither matches, so an unknown table is accepted too. Only the
+/// relay's other tables, present or past, are ruled out. Their receipts must not count for `table`, because different tables can
+/// have the same serial IDs.
 pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool {
     // The registry is the state's list of tables. `member_oids` are those of `table` and its partitions or children.
     let is_other_table = || {
@@ -186,10 +191,12 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
         })
     };
     let has_own_oid = table.member_oids.contains(&oid);
-    // Without an entry of its own in the state, the table is read through its parent.
+    // A table without an entry of its own is a partition or child that is read through its parent. Its receipts are stored under
+    // another of the relay's tables, so those cannot be ruled out.
     let is_read_through_parent = || state.entry(table.oid).is_none();
-    // A detached partition accepts the receipts of its former parent. It does not accept the parent's parked events, which
-    // callers pass with OID 0: those can no longer read their values from its rows, so retention must keep the rows.
+    // The receipts of a detached partition's earlier rows are stored under its former parent, so they count for it.
+    // Callers also use this function for parked events, and pass OID 0 for them. The parent's parked events must not count, because
+    // they can no longer read their oversized values from the detached rows, which retention must therefore keep.
     let is_former_parent = || oid != 0 && state.was_partition_of(table, oid, name);
     let has_own_name =
         || name == table.name.to_string() && !state.registry.retired.contains_key(&oid);
@@ -204,6 +211,7 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
 
 /// Whether this OID or name is that of a retired table or of logical messages.
 pub fn is_retired_or_message(oid: u32, name: &str, state: &State) -> bool {
+    // The receipts of logical messages have the message's prefix in place of a table name.
     let Registry { retired, prefixes, .. } = &*state.registry;
     retired.contains_key(&oid) || retired.values().chain(prefixes).any(|it| it == name)
 }

@@ -89,8 +89,8 @@ pub fn is_wanted(source: &PostgresConfig) -> bool {
     source.receipts != ReceiptMode::Off && source.slot.is_some()
 }
 
-/// Returns a publication that makes it unsafe to create the receipt tables: it would include them, and may have a
-/// subscriber, which stops at a table that it lacks.
+/// Returns a publication that makes it unsafe to create the receipt tables, because it would include them automatically.
+/// If it has a subscriber, replication to that subscriber would stop at the first receipt, since the tables do not exist there.
 pub async fn obstructing_publication(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -109,8 +109,10 @@ pub fn grant_sql(role: &str) -> String {
     format!("GRANT SELECT, INSERT, UPDATE, DELETE ON TABLE {tables} TO {}", escape_identifier(role))
 }
 
-/// Checks that retention is safe for a role that cannot read the receipt tables. Fails if `rows_need_receipts`, or if the
-/// size of `pgoutbox.unaccounted` shows that it may list rows.
+/// Checks that retention may run although the connected role cannot read the receipt tables, which is so only if they protect no row.
+///
+/// It fails if the caller has found that outbox rows need receipts (`rows_need_receipts`), or if `pgoutbox.unaccounted` may list
+/// rows. The role cannot query that table, so its size on disk is tested instead.
 pub async fn require_unused(session: &SqlSession, rows_need_receipts: bool) -> Result<(), Failure> {
     let sql = "SELECT pg_relation_size('pgoutbox.unaccounted') > 0, current_user::text";
     let row = session.query_one("checking for unaccounted rows", sql, &[]).await?;
@@ -151,7 +153,7 @@ pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure
 /// The limits that [`removal_sql`] sets for the rest of its transaction.
 pub const REMOVAL_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_secs(60 * 60));
 
-/// Whether `sql` came from [`removal_sql`].
+/// Whether `sql` came from [`removal_sql`], which is recognized by the `SET LOCAL` of its long timeout at the start.
 pub fn is_removal(sql: &str) -> bool {
     sql.starts_with(&REMOVAL_LIMITS.local_sql())
 }

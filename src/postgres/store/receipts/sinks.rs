@@ -10,7 +10,7 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::relay::receipt::Disposition;
 
-/// How many of a table's newest receipt batches are read. One would not do: a trial of an earlier release may have taken the
+/// How many of a table's newest receipt batches are read. The newest alone is not enough: a trial of an earlier release may have taken the
 /// relay over by accident, and its receipts would hide those of the real sinks.
 const BATCHES_PER_TABLE: usize = 1000;
 
@@ -29,6 +29,7 @@ pub async fn latest_sink_names(
             table.condition(ReceiptFilter::default())
         );
         for row in session.query(ERROR_CONTEXT, &sql, &[]).await? {
+            // Each stored row is a batch of receipts, and `outcomes` lists the distinct results of its events, with their sinks.
             let outcomes: Vec<Disposition> = serde_json::from_slice(row.get(0))
                 .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             names.extend(outcomes.into_iter().filter_map(|outcome| outcome.sink));

@@ -10,7 +10,7 @@ use crate::primitives::advice::{AUDIT, Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
-/// A failure to store receipts is a problem for this many seconds after it last occurred.
+/// A failure to store receipts is reported for this many seconds after it last occurred.
 const WRITE_FAILURE_REPORT_SECONDS: f64 = 300.0;
 
 /// How far the audit has come, what it has found, and when receipts were lost.
@@ -43,6 +43,8 @@ impl ReceiptStatus {
         // The registry has an entry for each of the relay's tables, with that table's own receipt horizon.
         let tables = state.registry.tables.values().filter_map(|entry| entry.horizon.as_ref());
         let table_horizons: Vec<_> = tables.map(|table| table.horizon.time).collect();
+        // Report the time from which the rows of all tables need receipts: the latest of the period's start, the tables' horizons,
+        // and the time up to which receipts have expired.
         let latest_horizon = period.map(|period| {
             let other_bounds = table_horizons.iter().copied().chain(expired_before);
             other_bounds.fold(period.horizon.time, Ord::max)
@@ -55,10 +57,10 @@ impl ReceiptStatus {
             known.until = known.until.max(loss.until);
         }
 
-        // The audit starts at the earliest receipt horizon.
+        // Rows before the earliest receipt horizon need no audit, so they do not count as lag, even if no audit has run yet.
         let audited_until = self.accounted_until.max(table_horizons.iter().copied().min());
         let lag_micros = match state.processed_until().zip(audited_until) {
-            // Unaccounted rows stop `accounted_until`, but have their own alert, so they are not reported as lag too.
+            // `accounted_until` does not advance while there are unaccounted rows. They have their own alert, so no lag is reported then.
             Some((processed, audited)) if self.unaccounted_rows == 0 => {
                 processed.as_micros() - audited.as_micros()
             }

@@ -1,6 +1,6 @@
 //! Inserts batches of receipts into `pgoutbox.receipts`, one per row, and deletes expired ones.
 //!
-//! Unlike the relay's other writes, these are not fenced: a receipt is true even if its writer no longer owns the relay.
+//! Unlike the relay's other writes, these do not check that the session still owns the relay, because a receipt is true either way.
 //!
 //! A batch's `keys` identify its events, its `dispositions` are their distinct outcomes, and `details` has the packed data
 //! of each event. A `ReceiptSource` is the OID and name that a table had when its receipts were written.
@@ -21,8 +21,8 @@ use crate::relay::receipt::ReceiptBatch;
 
 const ERROR_CONTEXT: &str = "writing to `pgoutbox.receipts`";
 
-/// A prefix that keeps a write's commit from waiting for a standby, which may be down. Both statements are sent as one simple
-/// query, and so form one implicit transaction, which a frozen relay cannot leave open.
+/// A prefix that keeps a write's commit from waiting for a standby, which may be down. The prefix and the write are sent as one
+/// simple query, and so form one implicit transaction. Unlike one with `BEGIN`, it cannot stay open if the relay's process hangs.
 pub(super) const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local;";
 /// The timeouts of a write to the receipts or the audit results.
 pub(super) const WRITE_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_secs(2));
@@ -55,8 +55,8 @@ pub async fn insert(
     session.execute(ERROR_CONTEXT, WRITE_LIMITS, &sql).await
 }
 
-/// Deletes the oldest batches of one table that only rows created before `before` can need. Returns whether it reached
-/// [`MAX_BATCHES_PER_DELETE`], so that more may remain.
+/// Deletes the oldest batches of one table, as far as they were written before `before` and all their events were created before
+/// it. Returns whether it reached [`MAX_BATCHES_PER_DELETE`], so that more may remain.
 pub async fn expire(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -85,7 +85,8 @@ pub async fn current_receipt_horizon(session: &SqlSession) -> Result<ReceiptHori
 
 /// Formats `time` as an SQL literal. The result is NULL for `None`, and for a time that PostgreSQL would not accept.
 pub(super) fn time_literal(time: Option<Timestamp>) -> String {
-    // A time beyond the year 9999 is printed as a number, and PostgreSQL has no year before 0001 in this form.
+    // A `Timestamp` normally prints as RFC 3339, which ends in `Z`, but beyond the year 9999 it prints as a plain number. The text
+    // comparison rejects the years before 0001, which PostgreSQL does not accept in this notation.
     let is_accepted = |text: &String| text.ends_with('Z') && text.as_str() >= "0001";
     let text = time.map(|time| time.to_string()).filter(is_accepted);
     text.map_or("NULL".to_owned(), |it| literal(&it))

@@ -33,8 +33,10 @@ const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// The time between two attempts to write while receipts are being discarded.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// How many of the next jobs that remove parked events can concern a discarded receipt. A delivered event is removed by one
-/// of the next two after its receipt, because the first may already have been queued without it.
+/// How many removals from `pgoutbox.parked` must store an exemption after receipts were discarded.
+///
+/// When a parked event is delivered, its receipt is written first, and a later job removes its row. One removal may already have
+/// been queued without this event, so the event is in either the first or the second removal after its receipt.
 const AFFECTED_REMOVALS: u8 = 2;
 
 /// When writes began to fail, on the wall clock and the monotonic clock, or `None` if the last one succeeded. It outlives
@@ -95,8 +97,8 @@ impl ReceiptWriter {
         Some(loss)
     }
 
-    /// Stores receipts for the skipped events at `places`, because an operator may delete their rows from `pgoutbox.parked`.
-    /// `disposition` is the outcome that the receipts record.
+    /// Stores receipts for the skipped events at `places`. The audit would accept their rows in `pgoutbox.parked` instead, but an
+    /// operator may delete those. `disposition` is the outcome that the receipts record.
     pub async fn write_skipped(
         &mut self,
         session: &mut RenewedSession,
@@ -151,6 +153,7 @@ impl ReceiptWriter {
                 return Ok(());
             };
 
+            // The connection itself may be the cause, so have it replaced.
             session.renew_soon();
             let (_, since) =
                 *self.failing_since.0.lock().get_or_insert((Timestamp::now(), Instant::now()));
@@ -184,6 +187,7 @@ impl ReceiptWriter {
             return Ok(());
         }
 
+        // This is the server's current transaction ID and time, which keeps the exemption from covering later rows.
         let horizon = current_receipt_horizon(session).await?;
         amend_state(session, &self.holder.slot, self.holder.epoch, |state| {
             for (name, times) in &times_by_table {
