@@ -82,7 +82,9 @@ pub struct ResendJob {
 }
 
 /// The table, routes and unfinished key that a job's cursor refers to, so that a resumed job can detect changes to them.
-/// After a rollback, an earlier release of pgoutbox advances the job, but preserves the layout without updating it.
+///
+/// After a downgrade, an earlier release of pgoutbox advances the job without updating the layout. The layout therefore has copies
+/// of `cursor` and `started`, which show whether it is outdated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResendLayout {
@@ -90,7 +92,8 @@ pub struct ResendLayout {
     pub cursor: Option<ResendCursor>,
     /// The job's `started` when this layout was written, as a table name and a key hash.
     pub started: Option<(String, i64)>,
-    /// Whether an earlier release wrote `started`, in which case events of later keys may have been sent too.
+    /// Whether `started` may lag behind the keys that were really sent. That is so if an earlier release wrote it, because those
+    /// releases store it after sending instead of before.
     pub is_lagging: bool,
     /// The table that is being resent, or `None` once it is complete.
     pub table: Option<TableLayout>,
@@ -102,8 +105,8 @@ pub struct ResendLayout {
     pub database: String,
     /// The OIDs of the tables that the job has finished.
     pub completed_tables: BTreeSet<u32>,
-    /// The rejected rows beyond the cursor, which a resumed job must not send again. A receiver that deduplicates could accept
-    /// such a row but discard the key's later events, and so end on an old event.
+    /// The rejected rows beyond the cursor, which a resumed job must not send again. A receiver could accept such a row the second
+    /// time, and then discard the key's later events as duplicates, so that the last event it keeps is an old one.
     pub rejected: BTreeSet<RejectedRow>,
     /// The ordering key at the cursor, while it is unfinished.
     pub key: Option<IncompleteKey>,
@@ -121,6 +124,7 @@ pub struct RejectedRow {
     pub is_discarded: bool,
 }
 
+/// Identifies the table that a job is resending, and the order in which it reads the rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableLayout {
     pub oid: u32,
@@ -260,7 +264,8 @@ pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
     Ok(session.query_opt(ERROR_CONTEXT, sql, &[&slot]).await?.is_some())
 }
 
-/// Stores the progress of `job` unless it has ended or was replaced, and returns the state that the stored job had.
+/// Stores the progress of `job` unless it has ended or was replaced, and returns whether the stored job was open, canceled or ended.
+/// The progress is merged into the stored JSON, so that a concurrent cancellation is not overwritten.
 /// The caller must have locked the relay's row.
 pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<JobState, Failure> {
     let sql = "UPDATE pgoutbox.relay SET resend = resend || $2::text::jsonb || jsonb_build_object('layout', $3::text::jsonb)
@@ -277,6 +282,7 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
 }
 
 /// Saves `job`, if one is given, and applies `edits` to the incomplete keys of the shard set `set`, in one transaction.
+/// Returns the result of [`save`], or `Ended` without a job.
 /// Fails if `holder`, the session's claim to the relay, is outdated. After a failure, drop the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
@@ -325,8 +331,10 @@ impl JobState {
 /// Returns an SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
 /// A job with `--only` does not count, because it need not complete its keys.
 pub fn is_resending_sql(table: &Table) -> String {
-    // The rows named `…/state` use the column `resend` for other data. `started` is stored as `[table, key]`, and its key is
-    // `i64::MIN` until an event may have been sent. The job's table is compared both by name and by OID.
+    // The `CASE` skips the rows named `…/state`, which use the column `resend` for other data. A job counts if:
+    // - it has not ended, and was not requested with `--only`;
+    // - it may have sent an event. `started` is stored as `[table, key]`, and its key is `i64::MIN` until then;
+    // - `started` or `cursor` names `table`, or the layout has the OID of `table`, of one of its partitions or of an ancestor.
     format!(
         "EXISTS (SELECT FROM pgoutbox.relay AS job
                  WHERE CASE WHEN job.slot LIKE '%/state' THEN false

@@ -28,10 +28,12 @@ use crate::primitives::failure::Failure;
 pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
     let members = verify_count(session, source).await?;
     if source.sharding.has_multiple_shards() {
-        let catalog = Catalog::read(session, source, /* no other table OIDs */ Vec::new()).await?;
+        let unconfigured_table_oids = Vec::new();
+        let catalog = Catalog::read(session, source, unconfigured_table_oids).await?;
         let Members(stored_members) = &members;
         let relays =
             if stored_members.is_empty() { Vec::new() } else { StoredState::all(session).await? };
+        // A peer has the same set name and count. During a reshard, the shards with the other count are not compared.
         let is_peer = |relay: &&StoredState| {
             Some(relay.set_name()) == source.sharding.set_name.as_deref()
                 && relay
@@ -40,8 +42,8 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
         };
 
         for table in catalog.tables.values() {
-            // A table without a usable shard key is an error if the configuration names it. One that only matches a pattern must not
-            // keep an existing shard from starting, but a new shard could not add it to its publication.
+            // A table without a usable shard key is an error if the configuration lists it by name. If it only matches a pattern, an
+            // existing shard still starts. A new shard fails in that case too, because its publication needs a row filter for the table.
             let is_new_shard = members.get(source.sharding.own_shard).is_none();
             if (table.is_named || is_new_shard)
                 && let Some(Err(failure)) = &table.shard_key
@@ -51,7 +53,7 @@ pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Mem
 
             for peer in relays.iter().filter(is_peer) {
                 let key = peer.entry(table).and_then(|entry| entry.key.clone());
-                // Untrusted state comes from a dump, so its key must first be adapted to the restored table.
+                // State is untrusted if it was restored from a dump. The column's `attnum` may have changed then, so it is looked up again.
                 let key =
                     key.map(|key| if peer.is_trusted { key } else { key.for_logical_copy(table) });
                 verify_key(table, key)?;
@@ -143,8 +145,8 @@ pub fn missing_state_failure(source: &PostgresConfig) -> Failure {
     .fix(format!("`{INIT}`"))
 }
 
-/// Returns the name of a set in which some rows of `table` may belong to no stored shard, so that retention must not delete
-/// them. `readers` are those of `all_relays` that read the table.
+/// Returns the name of a set whose stored shards may not cover all rows of `table`, if there is one. Retention must not delete
+/// from the table then, because no shard may have sent the uncovered rows. `readers` are those of `all_relays` that read the table.
 pub fn incomplete_set<'a>(
     readers: &[&'a StoredState],
     all_relays: &[StoredState],

@@ -38,14 +38,16 @@ pub struct SkippedRows<'a> {
 enum Selector {
     /// `recover` sends the whole table.
     All,
-    /// `recover` sends the rows that are unmarked in this status column, which the relay does not write.
+    /// `recover` sends the rows that are unmarked in this status column. The relay is not configured to mark rows, so the skipped
+    /// rows will still be unmarked by then.
     Unmarked(StatusColumn),
     /// `recover` starts at the first skipped row, by the table's identity or serial column. The status column cannot identify
     /// the rows, because the relay will mark them.
     FromFirstSkippedRow,
     /// `recover` sends the rows committed after this snapshot.
     NotVisibleIn(PgSnapshot),
-    /// `resend` is needed, because no backfill reads the marked rows of a table that is polled by its status column.
+    /// `resend` sends the rows. In a table that is polled by its status column, skipping a row marks it, and `recover` reads only
+    /// unmarked rows there.
     Resend,
 }
 
@@ -61,7 +63,7 @@ struct SkipCount {
 
 impl SkipNotice {
     /// Counts the `skipped` rows and builds the notice, or returns `None` if there are none. `reason` is appended to the words
-    /// "treated as already sent". Call it outside a transaction, because a count may fail.
+    /// "treated as already sent". Call it outside a transaction, because a failed count is tolerated here, but would abort that.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -96,6 +98,7 @@ impl SkipNotice {
         }
 
         let backfills = tables_by_arguments.into_iter().map(|(mut arguments, tables)| {
+            // Without `--table`, the command applies to all tables.
             if tables.len() < catalog.tables.len() {
                 for table in tables {
                     arguments.extend(["--table".to_owned(), table.name.to_string()]);
@@ -103,7 +106,8 @@ impl SkipNotice {
             }
             RECOVER.with_args(arguments)
         });
-        // One `resend` covers all tables, from the earliest time on. An unknown time is the minimum, and resends all rows.
+        // One `resend` covers all tables, from the earliest time on. If any time is unknown, `min` picks that `None`, and
+        // the command resends all rows.
         let resend = resend_start_times
             .into_iter()
             .min()

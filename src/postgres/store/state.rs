@@ -93,7 +93,7 @@ impl State {
     }
 
     /// Returns which rows of a table are processed. The shared progress does not apply to a pinned table, nor to one that is
-    /// polled by its status column (`mark`), because such polling proves nothing about snapshots.
+    /// polled by its status column (`mark`), because such polling reads only unmarked rows, not all that a snapshot sees.
     pub fn progress(&self, oid: u32) -> Progress {
         match self.entry(oid) {
             None => Progress::default(),
@@ -102,8 +102,10 @@ impl State {
         }
     }
 
-    /// Pins a table at its current progress. A backfill under way no longer closes the gap, so it starts over.
-    /// An existing pin keeps the more thorough repair, and its reason unless that was only a rename.
+    /// Pins a table at its current progress. A backfill under way would not include the newly missed rows, so it starts over.
+    ///
+    /// If the table is already pinned, the more thorough of the two repairs applies. The first reason is kept, unless it was a
+    /// rename, which is the only reason that does not imply missed rows.
     pub fn pin(&mut self, oid: u32, repair: Repair, reason: &str) {
         if sabotage::active(Fault::NeverPin) {
             return;
@@ -165,7 +167,8 @@ impl State {
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
             entry.pin = None;
-            // This read may have missed a partition, so the record of the polled partitions no longer holds.
+            // `partitions` lists the partitions that would inherit the table's progress if they were detached. One may have been
+            // detached before this read, so the new progress is not known to hold for them.
             entry.partitions.clear();
         });
     }
@@ -176,13 +179,16 @@ impl State {
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
         self.edit_entry(oid, |entry| {
             entry.progress = entry.progress.max(progress);
-            // The progress alone now says which rows are processed, so what polling has recorded is obsolete.
+            // The progress alone now says which rows are processed, so forget what polling has recorded: the status column, the
+            // partitions that it has read, and the delivered rows that it could not mark.
             entry.mark = None;
             entry.partitions.clear();
             entry.unmarked.clear();
 
-            // Tables that became partitions of this one left their progress in the pin. Their baselines, which keep old rows processed
-            // after an update, now apply to the whole table, because every row that they could match is processed.
+            // If another outbox table has become a partition of this one, the pin has `inherited` its progress. That can include a
+            // *baseline*: bounds on column values, by which old rows still count as processed after an update changes their `xmin`.
+            // The pin is about to go, so the table takes the baseline over. That is safe for the other partitions too, because the
+            // backfill has processed every row within those bounds.
             for InheritedProgress { progress, .. } in
                 entry.pin.iter().flat_map(|pin| &pin.inherited)
             {
@@ -191,7 +197,8 @@ impl State {
                 entry.progress = entry.progress.max(&baseline);
             }
 
-            // A slot has retained the later rows, so the pin ends. Polling has moved past them, so the table needs a round to catch up.
+            // Rows may have been committed during the backfill. A slot has retained them, so the pin ends. When polling, the shared
+            // progress has moved past them, so the table stays pinned until a round has read them.
             entry.pin = (source == Source::Tables)
                 .then(|| Pin::new(Repair::Poll, "its backfill has just ended"));
         });
@@ -200,9 +207,11 @@ impl State {
     /// Switches to a new slot. Rows committed before its `position` must come from the tables.
     pub fn attach_slot(&mut self, position: Lsn) {
         self.pin_all(Repair::Requested, "it may have rows that predate the slot");
+        // If the previous slot ended within an overlap, keys may be left on an old event, so that backfill must be repeated.
         self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
-        // A backfill numbers its events one byte before this position, and they must follow those that polling has numbered.
+        // Parked events are ordered by position, and the backfill gives its events the new position minus 1. They must follow the
+        // polled events, so the new position is at least the old one plus 2.
         checkpoint.position = position.max(checkpoint.position.plus(2));
         checkpoint.source = Source::Slot;
         checkpoint.round = None;
@@ -234,10 +243,13 @@ impl State {
         checkpoint.was_invalidated = true;
     }
 
-    /// Returns the position before which the table's parked events should be kept rather than read again by its backfill.
-    /// Those events are in commit order, and no slot will send them again.
+    /// Returns the position before which the table's parked events should stay parked during its backfill.
     ///
-    /// Returns `None` unless the backfill replaces a lost slot, and sends only unprocessed rows.
+    /// A backfill normally removes parked events and reads their rows again. But events that came from a slot are in commit order,
+    /// which a backfill cannot reproduce, and if the slot is lost, it will not send them again in that order either.
+    ///
+    /// Returns `None` unless the backfill replaces a lost slot. It also returns `None` if the backfill *repeats keys*, which means
+    /// that it sends the later, processed rows of each key too.
     pub fn parked_kept_before(&self, source: &PostgresConfig, table: &Table) -> Option<Lsn> {
         let replaces_slot =
             source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;

@@ -5,7 +5,9 @@
 //! so each key is still complete and in order.
 //!
 //! A shard's state consists of a `checkpoint`, with its position and the progress that its tables share, and a `registry`,
-//! with one entry per table. A [`RelayView`] has that state twice: `stored` as it is in the database, and `state` with the
+//! with one entry per table. The checkpoint's `source` says whether the shard currently reads its slot or polls its tables.
+//!
+//! A [`RelayView`] has that state twice: `stored` as it is in the database, and `state` with the
 //! configuration applied. It also has the shard's slot, and the `catalog` of its tables.
 
 use super::transition::{
@@ -54,7 +56,8 @@ impl<'a> Handover<'a> {
                 return Err(concurrent_change_failure());
             }
 
-            // The prefixes of logical messages must come from `stored`, because in `state` this configuration has replaced them.
+            // Check the prefixes of the logical messages that the relay last streamed. They are in `stored`, whereas `state` has those
+            // of this command's configuration.
             let prefix = stored.current_state().and_then(|it| it.registry.prefixes.first());
             if let Some(prefix) = prefix
                 && source.mode == SourceMode::Wal
@@ -67,6 +70,7 @@ impl<'a> Handover<'a> {
 
             let should_poll = source.mode == SourceMode::Table;
             let reads_tables = state.checkpoint.source == Source::Tables;
+            // A relay that has switched to polling still owns its former slot until it has dropped it.
             let has_slot_to_drop = should_poll && state.checkpoint.owns_slot;
             if should_poll != reads_tables || has_slot_to_drop {
                 let message = format!(
@@ -130,8 +134,14 @@ impl<'a> Handover<'a> {
                 .find_map(|entry| Some((&entry.name, entry.pin.as_ref()?)));
             let is_running = view.slot.as_ref().is_some_and(|it| it.holder.is_some());
 
-            let obstacle = if stored.current_state().is_none() || !state.renames(catalog).is_empty()
-            {
+            let was_run_by_earlier_release = stored.current_state().is_none();
+            // Right after a backfill, the slot can stream its rows again, which may require a repeat of the backfill.
+            let may_repeat_backfill = state
+                .table_oids()
+                .into_iter()
+                .any(|oid| state.backfill_that_may_repeat(oid).is_some());
+
+            let obstacle = if was_run_by_earlier_release || !state.renames(catalog).is_empty() {
                 "must be started once with this version and configuration".to_owned()
             } else if streams && !view.has_usable_slot() {
                 format!("has lost its slot: `{RECOVER}`")
@@ -141,11 +151,7 @@ impl<'a> Handover<'a> {
                 format!("has an unfinished resend: `{RESEND}`")
             } else if let Some((table, pin)) = pinned_table {
                 format!("has a gap in table `{table}` ({}): `{CHECK}`", pin.reason)
-            } else if state
-                .table_oids()
-                .into_iter()
-                .any(|oid| state.backfill_that_may_repeat(oid).is_some())
-            {
+            } else if may_repeat_backfill {
                 format!(
                     "has not streamed past its last backfill{}",
                     if is_running { "" } else { "; start its relay" }
@@ -224,10 +230,12 @@ impl<'a> Handover<'a> {
             state.registry.shard.as_ref().is_some_and(|shard| shard.index + 1 == shard.of);
         for (_, old) in &self.old {
             let from = &old.stored.row.slot;
+            // These are the tables of which the old shard has stored events. All of those events are skipped ones by now.
             let with_events =
                 holder.for_reading_relay(from).tables_with_stored_events(session).await?;
             if is_last {
-                holder.adopt_skipped(session, from, /* rows */ None).await?;
+                let all_remaining_events = None;
+                holder.adopt_skipped(session, from, all_remaining_events).await?;
                 continue;
             }
             let tables = catalog.tables.values().filter(|table| with_events.contains(&table.name));
@@ -265,8 +273,9 @@ impl<'a> Handover<'a> {
         let mut shared = least_progress(&|old| old.checkpoint.progress.clone());
         for oid in state.table_oids() {
             let progress = least_progress(&|old| old.progress(oid));
-            // A table that is polled by its status column does not hold the shared progress back. If an old shard had not adopted
-            // that column yet, its processed rows are unmarked, which only causes duplicates.
+            // In a table that is polled by its status column (`mark`), that column says which rows are processed, so the table's
+            // progress does not limit the shared one. The new shard uses the column if any old shard did. The other old shards may
+            // have sent rows without marking them, and those rows are merely sent again.
             let status_column = old_states().find_map(|old| old.entry(oid)?.mark.clone());
             if status_column.is_none() {
                 shared = shared.min(&progress);
@@ -282,15 +291,17 @@ impl<'a> Handover<'a> {
                 entry.progress = progress;
                 entry.mark = status_column;
                 entry.leftovers = leftovers;
-                // The entry also inherits the delivered rows that are not marked yet, and the number of runs of `recover`.
+                // These rows were delivered, but could not be marked yet, and must not be sent again.
                 entry.unmarked = old_entries().flat_map(|old| old.unmarked.clone()).collect();
+                // This counts the runs of `recover`, and is part of the IDs by which receivers deduplicate events.
                 entry.recoveries = old_entries().filter_map(|old| old.recoveries).max();
             });
         }
 
-        // A baseline bounds the processed rows of a single table, so the shared progress has none.
+        // The `baseline` of a progress describes old processed rows by the column values of one table, so it cannot be shared.
         state.checkpoint.progress = Progress { baseline: None, ..shared };
         state.inherit_receipt_horizons(&old_states().collect::<Vec<_>>());
+        // `at` is the time before which every committed row is processed.
         state.checkpoint.at = old_states().filter_map(|old| old.checkpoint.at.clone()).min();
 
         let registry = state.registry_mut();

@@ -39,7 +39,7 @@ pub async fn restart_pending(
         state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
-    // This fences any running session, and binds the state to this server.
+    // This keeps any running session from writing the state, and records the server's identity, by which a copy is recognized later.
     transaction.take_ownership(&mut state, catalog).await?;
     transaction.commit(&state).await
 }
@@ -94,11 +94,12 @@ pub async fn drop_replaced_slots(
     Ok(dropped)
 }
 
-/// Records that nothing of the replaced set remains. A running relay is not fenced, and adopts the change at its next write.
+/// Records that nothing of the replaced set remains. A running relay continues, and picks the change up at its next write.
 pub async fn forget_replaced(session: &SqlSession, source: &PostgresConfig) -> Result<(), Failure> {
     let name = source.slot.as_deref().unwrap_or_default();
     let transaction = StateTransaction::begin(session, name).await?;
-    // The state is left alone if it comes from a dump, or if a release that does not maintain it has run since it was written.
+    // Nothing is written if the state was restored from a dump (it is not trusted), or if a release with an older storage format
+    // has run since it was written (there is no current state).
     let stored = StoredState::read(session, name).await?.filter(|it| it.is_trusted);
     let Some(mut state) = stored.as_ref().and_then(StoredState::current_state).cloned() else {
         return transaction.commit_without_saving().await;
@@ -140,7 +141,8 @@ pub(super) async fn terminate_slot_holder(session: &SqlSession, slot: &str) -> R
     session.query(ERROR_CONTEXT, sql, &[&slot]).await.map(drop)
 }
 
-/// Begins one transaction that locks the rows of these relays, so that they cannot write. Returns a handle to it for each.
+/// Begins one transaction that locks the rows of these relays, so that they cannot write. Returns one handle per relay,
+/// and all of them share that transaction.
 pub(super) async fn lock_relays<'a>(
     session: &'a SqlSession,
     sources: &[&'a PostgresConfig],

@@ -44,8 +44,8 @@ impl State {
         match self.checkpoint.source {
             Source::Tables => matches!(pin.repair, Repair::Backfill | Repair::Requested),
             Source::Slot => {
-                // Without an order column, a backfill would reorder events, and it cannot filter rows by their replication origin.
-                // Such a backfill runs only if it was explicitly requested.
+                // A backfill is unsafe in two cases, and then runs only on request. Without an order column, it would reorder events.
+                // With `origin: none`, it would send rows that the slot filters out, because a table does not record their origin.
                 let is_safe = table.order_column.is_some() && source.origin == Origin::Any;
                 let is_wanted = is_safe
                     || pin.repair == Repair::Requested
@@ -56,8 +56,11 @@ impl State {
         }
     }
 
-    /// Whether a pinned table is expected to be backfilled once an operator has repaired its publication or its columns.
-    /// Its later rows wait for that.
+    /// Whether a pinned table whose backfill cannot start yet is expected to get one, once an operator has repaired its publication
+    /// or its columns. The stream then holds the table's later rows back, so that they do not overtake the backfill.
+    ///
+    /// That always requires an order column. The other requirements, which are no origin filter and the privilege to read all rows,
+    /// are tested only once the publication covers the table.
     pub fn awaits_backfill(source: &PostgresConfig, table: &Table) -> bool {
         let is_published = table.fingerprint.is_some();
         let can_read_rows = source.origin == Origin::Any && table.may_select();
@@ -77,7 +80,8 @@ impl State {
     /// Stores the target of a table's backfill. If it has no rows, the backfill is complete at once.
     pub fn set_backfill_target(&mut self, oid: u32, target: &BackfillTarget) {
         let mut target = target.clone();
-        // Leftovers record the rows that are not sent because of a status such as `failed`. They must outlast the backfill.
+        // Leftovers record the rows that are not sent because of a status such as `failed`. The target is discarded after
+        // the backfill, so they move to the table's entry, where they keep those rows from being marked or deleted.
         if let Some(leftovers) = target.leftovers.take() {
             self.edit_entry(oid, |entry| leftovers.add_to(&mut entry.leftovers));
         }

@@ -11,7 +11,8 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Where the relay reads, and how far it has come.
 ///
-/// No field may be named `tables` or `held`, because the retention of a format 1 release would interpret these keys.
+/// No field may be named `tables` or `held`. Format 1 stores its polling state in the same column, with these JSON keys, so a
+/// format 1 release would misread such a field when it decides which rows retention may delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Checkpoint {
     /// The version of the storage format.
@@ -20,14 +21,16 @@ pub struct Checkpoint {
     /// format 1 release has run since, and this checkpoint is outdated.
     pub epoch: Option<i64>,
     pub source: Source,
-    /// All events before this position are settled. Polling has no LSNs, so it counts the pages of rows that it has read here,
-    /// which keeps the value below the end of the WAL.
+    /// All events before this position are settled. Polled rows have no LSN, so polling adds 1 to the position for each page of rows.
+    /// The WAL grows faster than that, so the value stays below the end of the WAL.
     pub position: Lsn,
     /// The rows that are processed in every table that is not pinned.
     pub progress: Progress,
     /// `progress` covers every row committed before this time, which is in PostgreSQL's text format.
     pub at: Option<String>,
+    /// The cursor of the unfinished pass of polling, if there is one.
     pub round: Option<RoundCursor>,
+    /// The cursor of the unfinished backfill, if there is one.
     pub backfill: Option<BackfillCursor>,
     /// Whether a slot with the relay's name belongs to it. This matters only while `source` is [`Source::Tables`].
     pub owns_slot: bool,
@@ -39,7 +42,8 @@ pub struct Checkpoint {
     pub overlap_until: Lsn,
     /// When the relay found that its slot had been invalidated, recreated or advanced, if that has happened.
     pub replaced_at: Option<Timestamp>,
-    /// Whether PostgreSQL invalidated that slot and the relay replaced it (`on_slot_lost: recover`), rather than another client.
+    /// The cause of the incident at `replaced_at`. It is `true` if PostgreSQL invalidated the slot and the relay replaced it
+    /// (`on_slot_lost: recover`), and `false` if another client recreated or advanced the slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_invalidated: bool,
 }
@@ -84,7 +88,8 @@ pub struct BackfillCursor {
 pub enum BackfillPhase {
     /// Reads the rows without an order value whose `xmin` precedes the backfill's snapshot, sorted by `ctid`.
     Stable,
-    /// Reads the other rows without an order value, sorted by `xmin`. An update moves a row here, even from behind the cursor.
+    /// Reads the other rows without an order value, sorted by `xmin`. An update during `Stable` can move a row to a `ctid` that
+    /// the cursor has already passed, but it also gives the row a new `xmin`, so this phase finds it.
     Recent,
     /// Reads the rows that have an order value, sorted by it.
     Ordered,
