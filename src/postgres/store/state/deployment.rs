@@ -65,8 +65,8 @@ impl Deployment {
         Self { kind: DeploymentKind::Unknown, sinks: Vec::new() }
     }
 
-    /// Guesses the deployment of an earlier release from the sinks in its latest receipts. Its kind
-    /// stays unknown, because a configuration file without `sinks` has the sink `stdout` too.
+    /// Guesses the deployment of an earlier release from the sinks in its latest receipts. Even if the only sink is `stdout`,
+    /// the kind stays unknown: a trial has that sink, but so does a configuration file without `sinks`.
     pub fn inferred_from_receipts(sink_names: BTreeSet<String>) -> Self {
         if sink_names.len() == 1 && sink_names.contains(STDOUT) {
             let sinks = vec![RecordedSink::new(STDOUT, &SinkConfig::Stdout)];
@@ -99,7 +99,8 @@ impl Deployment {
 
     /// Returns the record to store when this deployment takes the relay over from `previous`.
     ///
-    /// A trial never turns another relay into a trial, because `drop --trial` would then remove it.
+    /// A trial never turns another relay into a trial, because `drop --trial` would then remove it. It leaves the record of a
+    /// configured relay unchanged, and replaces only the sinks in any other.
     pub fn after_takeover_from(self, previous: &Self) -> Self {
         match (self.kind, previous.kind) {
             (DeploymentKind::Trial, DeploymentKind::Configured) => previous.clone(),

@@ -61,8 +61,9 @@ impl Exemption {
     pub fn exempt_rows_sql(&self, table: &Table) -> String {
         let after = self.after.as_ref().map(|progress| progress.unprocessed_sql(table));
 
-        // An update gives a row a new `xmin`, so that only its creation time, from the application's clock, can precede the bound.
-        // The bound allows for clock skew if `created` limits the rows too.
+        // An update gives a row a new `xmin`, so an updated row stays exempt only if its creation time precedes the bound. That time
+        // may come from the application's clock, which can be ahead of the server's, so the bound gets a margin. The margin is added
+        // only if `created` limits the rows too, because it would otherwise exempt all rows of the following minute.
         let before = self.before.map(|mut bound| {
             if self.created.is_some() {
                 bound.time = bound.time.plus_micros(MAX_CLOCK_SKEW_MICROS);
@@ -98,7 +99,8 @@ impl Exemption {
         self.loss.until = self.loss.until.max(other.loss.until);
         self.after = self.after.take().zip(other.after).map(|(ours, theirs)| ours.min(&theirs));
         self.before = self.before.zip(other.before).map(|(ours, theirs)| ours.max(theirs));
-        // Parked events have no lower bound, so only they need several ranges to be described closely.
+        // `after` already limits an ordinary exemption to the rows of the loss, so one range is enough. An exemption for parked events
+        // has no `after`, and a single range would also exempt every row that was created between two of those events.
         let limit = if self.after.is_some() { 1 } else { MAX_RANGES };
         self.created = self
             .created
@@ -166,8 +168,8 @@ impl State {
         }
     }
 
-    /// Returns the progress that holds for all partitions of the table. One that used to be a table of its own may be behind,
-    /// and has its progress in the pin.
+    /// Returns the progress that holds for all partitions of the table. A partition that used to be an outbox table of its own may
+    /// be behind the others. Until the next backfill, its progress is listed in the `inherited` field of the table's pin.
     pub fn least_progress(&self, oid: u32) -> Progress {
         let inherited = self.pin_of(oid).into_iter().flat_map(|pin| &pin.inherited);
         inherited.fold(self.progress(oid), |least, partition| least.min(&partition.progress))
@@ -196,7 +198,8 @@ fn coalesce(mut ranges: Vec<CreatedRange>, limit: usize) -> Vec<CreatedRange> {
     ranges.sort_unstable();
     merge_neighbors(&mut ranges, /* max_distance */ 0);
 
-    // `limit` ranges have `limit - 1` distances between them, so only that many of the widest may remain.
+    // `limit` ranges have `limit - 1` gaps between them. So keep that many of the widest gaps, and close the next widest one along
+    // with all that are no wider.
     let neighbors = ranges.iter().zip(ranges.iter().skip(1));
     let mut distances: Vec<_> =
         neighbors.map(|(earlier, later)| distance_micros(earlier, later)).collect();

@@ -2,7 +2,9 @@
 //!
 //! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because receipts were lost.
 //! The horizons are stored in the *registry*, the part of the state that has one *entry* per table. A pgoutbox release
-//! that predates receipts drops the horizons with its first write, so the rows that it delivers after a downgrade need none.
+//! that predates receipts drops the horizons with its first write, so the rows that it delivers after a downgrade need no receipt.
+//!
+//! A table's horizon is *bound* to the table's columns and row filter: it stores them, and is invalid once they change.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +40,8 @@ pub struct ReceiptPeriod {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TableHorizon {
     pub horizon: ReceiptHorizon,
-    /// The signature of the table's ID and creation time columns, by which rows are matched with receipts.
+    /// A description of the table's ID and creation time columns, including their types. Rows are matched with receipts by the
+    /// values of these columns, so older receipts may no longer match after a change.
     columns: String,
     /// The SQL row filter that selects the relay's events, if there is one.
     filter: Option<String>,
@@ -54,8 +57,9 @@ impl ReceiptHorizon {
 impl State {
     /// Records the start of a session that stores receipts. `timeline` is that of its slot, if it has one.
     ///
-    /// After a failover, the slot may have passed events whose receipts the promoted standby never received. That server does
-    /// have the receipts of the rows that its copy of the state calls processed, so only the other rows become exempt.
+    /// After a failover, the slot may have passed events whose receipts the promoted standby never received. Receipts are written
+    /// before the progress, so a row that is processed according to that server's state has its receipt there. Only the unprocessed
+    /// rows therefore become exempt.
     pub fn expect_receipts(
         &mut self,
         now: ReceiptHorizon,
@@ -102,8 +106,8 @@ impl State {
         }
     }
 
-    /// Remembers the OID and name of a table whose entry is about to be removed. Otherwise its receipts would look like those of a
-    /// renamed table, and be accepted for the rows of another.
+    /// Remembers the OID and name of a table whose entry is about to be removed. The audit accepts the receipts of an unknown table
+    /// for any table, in case of a rename and a restore. Without this record, it would do so with the removed table's receipts.
     pub fn retire_table(&mut self, oid: u32) {
         if let Some(entry) = self.entry(oid)
             && self.registry.receipts.is_some()
@@ -176,6 +180,7 @@ impl State {
     /// Takes over the latest receipt horizons and all exemptions of the shards that this one replaces. If any of them lacks a
     /// horizon, so does this shard.
     pub fn inherit_receipt_horizons(&mut self, old_shards: &[&Self]) {
+        // Collecting into an `Option` gives `None` if any shard has no period. The same applies to `old_horizons` below.
         let periods: Option<Vec<_>> =
             old_shards.iter().map(|shard| shard.registry.receipts).collect();
         let horizon =
@@ -214,6 +219,7 @@ impl State {
             table.horizon.xid = 0;
         }
         for exemption in registry.tables.values_mut().flat_map(|entry| &mut entry.exemptions) {
+            // The lower bound consists of transaction IDs, so it becomes the default, which excludes no row.
             if let Some(lower_bound) = &mut exemption.after {
                 *lower_bound = Progress::default();
             }
@@ -230,7 +236,8 @@ impl State {
 
 impl TableEntry {
     /// Binds `horizon` to the table's current columns and row filter. Returns `None` if the table cannot be audited: it lacks
-    /// suitable columns, or it is polled by a status column (`mark`), in which other clients can mark rows too.
+    /// suitable columns, or it is polled by a status column (`mark`), where a row that another client has marked
+    /// counts as processed without having a receipt.
     pub(super) fn bind_receipt_horizon(
         &self,
         horizon: ReceiptHorizon,
@@ -248,7 +255,8 @@ impl ReceiptHorizon {
     /// Returns an SQL condition, never NULL, for the rows that follow this horizon by both `xmin` and creation time.
     pub fn later_rows_sql(self, table: &Table) -> String {
         let Some(created) = table.creation_time() else { return "false".to_owned() };
-        // A horizon from another server can be ahead of this server's transaction IDs. Only the time applies then.
+        // `past_horizon_sql` tests that a row's `xmin` is at least `self.xid`. The `OR` disables that test for a horizon from another
+        // server, which can be ahead of this server's transaction IDs. Only the time applies then.
         let has_later_xmin = format!(
             "({} OR (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint < {}))",
             Progress { horizon: self.xid, ..Progress::default() }.past_horizon_sql(),

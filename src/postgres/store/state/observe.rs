@@ -52,6 +52,7 @@ impl State {
         }
         let registry = self.registry_mut();
         if source.mode == SourceMode::Wal {
+            // Record which logical messages the relay streams.
             registry.prefixes = source.messages.iter().map(|it| it.prefix().to_owned()).collect();
         }
         registry.publication.clone_from(&source.publication);
@@ -78,6 +79,7 @@ impl State {
             }
         }
         for oid in self.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
+            // If the stored name is still configured but no longer leads to this OID, the table was renamed.
             let is_renamed = self.entry(oid).is_some_and(|entry| is_listed(source, &entry.name));
             self.pin(
                 oid,
@@ -97,7 +99,8 @@ impl State {
         };
         let has_same_shard_key = key.as_ref().map(|it| (&it.column, &it.function))
             == root.valid_shard_key().map(|it| (&it.column, &it.function));
-        // Another configuration of this relay may still read the member under its own name.
+        // The member keeps its own entry in two cases. With another shard key, its progress concerns other rows than this shard has
+        // in the root. And if a stored name or pattern matches it, an instance with another configuration may still read it directly.
         if !has_same_shard_key || self.registry.matches(&member.name) {
             return;
         }
@@ -106,6 +109,7 @@ impl State {
         // member's unfinished backfill.
         let Pin { repair, mut selections, mut inherited, .. } =
             pin.unwrap_or_else(|| Pin::new(Repair::Backfill, REASON_MERGED));
+        // This further selection excludes the rows that the member's unfinished backfill has already settled.
         selections.extend(self.selection_after_cursor(member));
         inherited.push(InheritedProgress {
             members: member.member_oids.clone(),
@@ -147,7 +151,8 @@ impl State {
                 Some(Pin::new(Repair::Backfill, "it is new to the relay"))
             };
             let entry = TableEntry::new(table, Progress::default(), pin);
-            // If the relay stores receipts, its receipt horizon applies, bound to the table's current columns and row filter.
+            // If the relay stores receipts, the table gets the relay's receipt horizon. *Binding* stores the table's current columns and
+            // row filter with it, so that a change of either invalidates it.
             let horizon = self
                 .registry
                 .receipts
@@ -180,7 +185,8 @@ impl State {
                 .key
                 .as_ref()
                 .is_none_or(|stored| key.is_some_and(|current| current.agrees_with(stored)));
-            // The stored filter outlives the publication, and is never replaced by one that assigns rows to other shards.
+            // A table that has left the publication appears to have no filter, so the stored one is kept. It is also kept if the shard
+            // key has changed, because the new filter would assign rows to other shards.
             let is_filter_known = table.fingerprint.is_some() || table.filter.is_some();
             if is_key_compatible && is_filter_known {
                 entry.filter.clone_from(&table.filter);
@@ -196,8 +202,8 @@ impl State {
     /// Catches up with the slot's position, and pins all tables if this relay never confirmed that position. It also pins them if
     /// the server `is_upgraded`, because `pg_upgrade` recreates slots.
     ///
-    /// The relay either stores a position before it confirms it, or *tags* it by confirming one byte less, which no WAL record
-    /// is aligned to. Two bytes less also says that receipts were discarded, and that the state has no exemption for them yet.
+    /// The relay either stores a position before it confirms it, or confirms a tagged position, so any other was set by another
+    /// client. A tag of 2 bytes instead of 1 also says that receipts were discarded, and that their rows still need an exemption.
     pub fn reconcile_slot(&mut self, slot: &SlotInfo, is_upgraded: bool, now: Timestamp) {
         let (Source::Slot, Some(confirmed)) = (self.checkpoint.source, slot.confirmed_flush_lsn)
         else {
@@ -209,8 +215,8 @@ impl State {
             self.pin_all(Repair::Backfill, "the server was upgraded");
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
-            // The slot may have been part of the way through repeating a backfill's rows, which leaves keys on an old event.
-            // Such a backfill must be repeated.
+            // After a backfill, the slot can stream the same rows again, which is called the *overlap*. If the old slot had sent only
+            // the older events of a key again, the newer ones will never follow, so this schedules a repeat of that backfill.
             self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);
             // This flag is only for a slot that PostgreSQL invalidated and the relay itself replaced.
@@ -244,7 +250,8 @@ impl State {
         table: &Table,
     ) -> Option<&TableName> {
         let TableEntry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
-        // If another table has taken its name, this one usually leaves the publication after its last row, which is not a gap.
+        // When a new table takes over the name, the renamed one is usually removed from the publication after its last insert.
+        // That changes its fingerprint, but the slot has missed no row.
         let is_replaced = catalog.tables.values().any(|it| it.name == *name);
         let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;

@@ -15,8 +15,9 @@ impl State {
     /// Returns the table's new list of partitions, or `None` if it stays the same. Call this at the end of a pass of polling,
     /// before the progress advances.
     ///
-    /// The partitions in `attached` still belonged to the table after the pass had read it. The pass may have missed the
-    /// others, so those that are listed keep the progress from before it.
+    /// The partitions in `attached` still belonged to the table after the pass had read it, so they follow the table's progress.
+    /// Any other partition may have been detached before the pass reached it. If it is already in the list, it keeps the progress
+    /// that it had before this pass. Otherwise it stays out of the list.
     pub fn changed_partitions(
         &self,
         table: &Table,
@@ -24,6 +25,7 @@ impl State {
     ) -> Option<Partitions> {
         let entry =
             self.entry(table.oid).filter(|entry| entry.pin.is_none() && entry.mark.is_none())?;
+        // These are the partitions whose names match a configured pattern.
         let partitions = table.matching_partitions.iter().filter_map(|&oid| {
             if attached.contains(&oid) {
                 return Some((oid, None));
@@ -58,7 +60,8 @@ impl State {
         })
     }
 
-    /// Whether `table` was detached from the table with this OID or name, which has the receipts of its earlier rows.
+    /// Whether `table` was detached from the table with this OID or name. If so, the receipts of the rows that were sent before
+    /// the detachment are stored under that former parent.
     pub fn was_partition_of(&self, table: &Table, oid: u32, name: &str) -> bool {
         let root = self.entry(table.oid).and_then(|entry| entry.detached_from.as_ref());
         root.is_some_and(|(root_oid, root_name)| *root_oid == oid || root_name.to_string() == name)

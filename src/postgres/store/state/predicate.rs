@@ -15,6 +15,8 @@
 //! Its `leftovers` record the rows that were not sent because they had another status, such as `failed`.
 //!
 //! A backfill has three *phases*. `Stable` and `Recent` read the rows without an order value, and `Ordered` the others.
+//!
+//! A *progress* covers a row if its snapshot sees the row's transaction, or if the row's `xmin` is below its *horizon*.
 
 use super::{
     BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
@@ -46,7 +48,8 @@ impl State {
         filter.as_ref().map_or_else(Condition::always, Condition::from_sql)
     }
 
-    /// Returns the condition for the rows that the relay no longer needs. It is never NULL, and is false if the table was replaced.
+    /// Returns the condition for the rows that the relay no longer needs. It is never NULL. It is false for every row if the table's
+    /// name has come to refer to another table.
     pub fn processed_sql(&self, table: &Table) -> Condition {
         let is_processed = match self.polled_status_column(table) {
             Some(status_column) => {
@@ -75,6 +78,7 @@ impl State {
         let Some(entry) = self.entry(table.oid).filter(|it| it.mark.is_none()) else {
             return false;
         };
+        // Leftovers are possible only if the status column can have values other than the configured `unsent` and `sent`.
         self.checkpoint.source == Source::Slot
             && OtherStatus::of(table).is_some()
             && (entry.leftovers.is_empty()
@@ -83,7 +87,8 @@ impl State {
 
     /// Returns the condition for the events that no selection has excluded.
     pub fn selected_sql(&self, table: &Table) -> Condition {
-        // A selection does not apply to rows beyond its `scope`. The newline ends any `--` comment in an operator's condition.
+        // A selection applies only to the rows that the progress `scope` covers, so all later rows pass. The newline ends any `--`
+        // comment in an operator's condition.
         let term = |Selection { condition, scope }: &Selection| match scope {
             Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unprocessed_sql(table)),
             None => format!(" AND ({condition}\n)"),
@@ -98,7 +103,7 @@ impl State {
         let is_unprocessed = self
             .polled_status_column(table)
             .map_or_else(|| self.beyond_progress_sql(table), StatusColumn::is_unmarked_sql);
-        // `recover` stores this text and messages quote it, so it is one flat conjunction.
+        // Avoid nested parentheses, because operators get to see this text: `recover` stores it, and error messages quote it.
         let selected = self.selected_sql(table);
         let unprocessed = format!("{is_unprocessed} AND {}", selected.without_parentheses());
         match self.processed_but_unmarked_sql(table) {
@@ -115,7 +120,8 @@ impl State {
         let entry = self
             .entry(table.oid)
             .filter(|entry| entry.mark.is_some() && !entry.unmarked.is_empty())?;
-        // The identity comes first, so that the server hashes no other row's payload.
+        // `unmarked` has two values for each such row: a text that identifies it, such as its unique key, and a hash of its event.
+        // The identity is tested first, so that the server computes the expensive hash only for those rows.
         Some(format!(
             "({} = ANY ({}) AND {} = ANY ({}))",
             table.row_identity_sql(),
@@ -132,14 +138,16 @@ impl State {
         if !target.repeats_keys {
             return unprocessed.to_string();
         }
+        // `hash` is an SQL expression for the hash of a row's ordering key. There is none if evaluating it could raise an error.
         let (Some(order), Some((first, last)), Some(hash)) =
             (table.order_sql(), target.range, table.infallible_key_hash())
         else {
             return unprocessed.to_string();
         };
 
-        // The subquery maps each key to the order value of its first unprocessed row. The server evaluates it only for a page that
-        // contains a processed row.
+        // The subquery builds a JSON object that maps each key to the order value of its first unprocessed row. A processed row is
+        // sent if its own order value is higher than that of its key in this object. Because of the `OR`, the server runs the subquery
+        // only once it meets a processed row.
         let key = format!("concat({hash})");
         format!(
             "({unprocessed} OR {} AND {order} > ((
@@ -231,6 +239,7 @@ impl State {
                 Some(format!("{is_visible} AND ({order} > {after}) IS NOT TRUE"))
             }
             _ => {
+                // The round reads tables in OID order, so it has finished those up to the cursor, but may have left out a pinned one.
                 let is_complete = table.oid <= *cursor_oid && self.entry(table.oid)?.pin.is_none();
                 is_complete.then_some(is_visible)
             }

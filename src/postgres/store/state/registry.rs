@@ -34,7 +34,7 @@ pub struct Registry {
     /// The period in which the relay has stored receipts, or `None` while no row needs one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptPeriod>,
-    /// The OIDs and names of dropped and pruned tables, until their receipts have expired.
+    /// The OIDs and names of the tables that were dropped, or removed with `init --prune`, until their receipts have expired.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<u32, String>,
     /// Whether the relay is configured or a trial, and its sinks. It is `None` if an earlier release wrote the registry last.
@@ -83,8 +83,9 @@ pub struct TableEntry {
     /// The `attnum` of the `xid` column, or 0 if there is none. It is `None` if an earlier release wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid_column: Option<i16>,
-    /// The polled partitions that a configured pattern would match if they were detached, so that they can then keep their
-    /// progress. Any read other than polling that advances `progress` clears them, because it may have missed one.
+    /// The polled partitions whose names match a configured pattern. If one is detached, it becomes an outbox table of its own, and
+    /// takes its progress from this list. Only polling verifies which partitions it has read, so the list is cleared when another
+    /// kind of read advances `progress`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub partitions: Partitions,
     /// If this table is a detached partition, the OID and name of its former parent.
@@ -104,14 +105,15 @@ pub struct TableEntry {
     /// again. Each pair is the text that identifies the row, and a hash of its event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmarked: Vec<(String, String)>,
-    /// The table's latest backfill, for as long as it may have to be repeated.
+    /// The record of the table's latest backfill, for as long as that may have to be repeated. A repeat is needed if the slot sends
+    /// an old backfilled row again, but not the later rows of its key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_gap: Option<Box<ClosedGap>>,
     /// How many times `recover` has requested the table's processed rows again, or `None` if it never has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
     /// Records of the rows that were not sent because of a status such as `failed`. If one of them is later reset to the
-    /// status that is configured as `unsent`, it must be neither marked nor deleted.
+    /// status that is configured as `unsent`, it looks like a delivered row, but must be neither marked nor deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
     /// The table's receipt horizon, or `None` while none of its rows needs a receipt.
@@ -133,7 +135,8 @@ pub struct Pin {
     pub selections: Vec<Selection>,
     /// The extent of the backfill. It is `None` until that has been measured, and the backfill cannot start before.
     pub target: Option<BackfillTarget>,
-    /// Replaces the table's progress for some of its partitions or children.
+    /// The progress of the former outbox tables that have become partitions or children of this one. For their rows, it applies
+    /// instead of this table's progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<InheritedProgress>,
 }
@@ -180,10 +183,11 @@ pub struct BackfillTarget {
     /// Whether some rows to send have no order value.
     pub has_unordered: bool,
     /// Whether each row is followed by all later rows of its key, even processed ones. This is needed if some rows have no `xid`,
-    /// because an update may then make a processed row look new, and its key would end on that old event.
+    /// because such a row is dated by its `xmin`. An update then makes a processed row look new, and if it were sent alone,
+    /// consumers would receive that old event last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeats_keys: bool,
-    /// A transaction ID that follows those of all transactions that can have inserted a row within `range`.
+    /// Every transaction that can have inserted a row within `range` has an ID below this one.
     pub writers_before: u64,
     /// The number of rows to send, only for reporting progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
