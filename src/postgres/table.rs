@@ -106,6 +106,7 @@ impl Table {
         Ok(())
     }
 
+    /// Returns the shard key, or `None` if the relay is not sharded or the table's rows cannot be assigned to shards.
     pub fn valid_shard_key(&self) -> Option<&ShardKey> {
         self.shard_key.as_ref()?.as_ref().ok()
     }
@@ -179,7 +180,8 @@ impl Table {
             match self.column(&self.id_column).map(|column| column.type_oid).unwrap_or_default() {
                 types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
                 types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
-                // Other types are compared as text, because their equality operator may be outside `pg_catalog`.
+                // Other types are compared as text. Their equality operator may be in an extension's schema, and the relay's
+                // `search_path` does not include that.
                 _ => format!("concat({id})"),
             };
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
@@ -228,6 +230,7 @@ impl Table {
             changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
         }
 
+        // Existing rows have NULL in a newly added `xid` column, so the stored progress no longer shows that they were delivered.
         let duplicates_note = match self.xid_column.is_none() && !self.has_column("xid") {
             true => {
                 " (a relay that has polled the table before then sends its delivered rows again)"

@@ -25,6 +25,9 @@ const ERROR_CONTEXT: &str = "reading `pgoutbox.relay`";
 
 /// Selects the [`JoinedRows`] of the relay `$1`, or of all relays if that is NULL. The rows are converted to JSON, because
 /// older formats lack some columns. `$is_original$` is replaced with [`is_original_sql`].
+///
+/// `first` is the first row and `second` the state row. The query extends `first` with what a [`RelayRow`] needs beyond the columns:
+/// the row's `xmin`, the current snapshot and the slot's position.
 const READ_RELAYS_SQL: &str = "\
 SELECT first || jsonb_build_object(
            'created_at', relay.created_at::text, 'published_at', (first ->> 'published_at')::timestamptz::text,
@@ -44,9 +47,12 @@ ORDER BY relay.slot";
 
 /// Returns an SQL condition that the state row with the alias `row` was written in this database, by the transaction `writer`.
 ///
-/// The row's `xmin` must be the lower 32 bits of `writer`. It survives freezing, VACUUM FULL and `pg_upgrade`, but not a dump
-/// and restore. An online repack changes it too. So a row that a rewrite has copied is also accepted, if the relay's first row
-/// (`head`) has this server's identifier and, in `home`, this table's OID.
+/// Normally, the row's `xmin` must equal the lower 32 bits of `writer`. `xmin` survives freezing, VACUUM FULL and `pg_upgrade`, but
+/// not a dump and restore. An online rewrite, as by `pg_repack`, changes it too, so the row is also accepted if all of these hold:
+///
+/// - `writer` is not in this server's future;
+/// - the row's `xmin` is no later than the table's last rewrite;
+/// - the relay's first row (`head`) has this server's identifier and, in `home`, the current OID of `pgoutbox.relay`.
 pub(super) fn is_original_sql(row: &str, writer: &str) -> String {
     format!(
         "({row}.xmin::text::bigint = {writer} & 4294967295
@@ -157,7 +163,8 @@ impl StoredState {
         let tables = &mut state.registry_mut().tables;
         tables.clone_from(&all_pinned.registry.tables);
 
-        // The imported entries replace those, except for tables that were already pinned, about which format 1 proves nothing.
+        // The tables that the earlier release did read get their imported entries instead. A table that was pinned before the
+        // downgrade stays pinned, because format 1 does not record whether its missed rows were sent.
         for (oid, entry) in &imported.tables {
             if before_downgrade.pin_of(*oid).is_some() {
                 continue;
@@ -172,10 +179,12 @@ impl StoredState {
                 continue;
             }
 
-            // The mirror has only the oldest progress of all tables, so the table's own may be later. That does not count if the
-            // earlier release was in the middle of a read, which may have been asked to go further back.
-            let is_rewound = entry.pin.as_ref().is_some_and(|pin| pin.repair == Repair::Requested);
-            let progress = if is_rewound {
+            // The mirror has only the oldest progress of all tables, so use the table's progress from before the downgrade if that is
+            // later. The exception is an unfinished read of the earlier release, which the import marks as `Repair::Requested`. An
+            // operator may have asked that read to send older rows again, so its progress must not move forward.
+            let has_unfinished_read =
+                entry.pin.as_ref().is_some_and(|pin| pin.repair == Repair::Requested);
+            let progress = if has_unfinished_read {
                 entry.progress.clone()
             } else {
                 entry.progress.max(&before_downgrade.progress(*oid))
@@ -232,6 +241,7 @@ impl JoinedRows {
             row.epoch == 0 && state.checkpoint.epoch.is_some_and(|epoch| epoch > 0)
         });
 
+        // Without a state row, there is no writer to verify, so only the system identifier is compared.
         let is_original = match saved_state {
             Some(_) => self.is_original,
             None => row.system_identifier == self.system,

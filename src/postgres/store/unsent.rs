@@ -69,8 +69,9 @@ impl UnprocessedRows {
         state: &State,
         tables: Vec<Arc<Table>>,
     ) -> Self {
-        // Tests the snapshot that sees each table's processed rows. A table has no single such snapshot, and fails the test, if some
-        // of its partitions have their own progress, or if it is polled by its status column.
+        // A table's processed rows are normally those that one snapshot sees, and this returns whether `test` holds for the snapshots
+        // of all tables. It returns `false` if a table has no such snapshot, because it is polled by its status column, or because
+        // some of its partitions have `inherited` their own progress from when they were separate tables.
         let all_snapshots = |test: &dyn Fn(&PgSnapshot) -> bool| {
             tables.iter().all(|table| {
                 let is_uniform = state.pin_of(table.oid).is_none_or(|pin| pin.inherited.is_empty());
@@ -79,6 +80,7 @@ impl UnprocessedRows {
                     && test(&state.progress(table.oid).snapshot)
             })
         };
+        // The checkpoint has the progress that the unpinned tables share, and in `at` its time. An empty snapshot sees no rows.
         let checkpoint_snapshot = &state.checkpoint.progress.snapshot;
         let extent = if all_snapshots(&PgSnapshot::is_empty) {
             Some("all existing rows".to_owned())
@@ -215,7 +217,8 @@ pub async fn count_rows(
 
 /// Returns the OIDs of the tables that `recover --without id` refers to, which have an unprocessed row with that ID.
 ///
-/// Tables can share IDs, so those in which the row is unsendable take precedence. Otherwise several matches are an error.
+/// Several tables can have a row with that ID. If any of these rows is unsendable, only the tables with such a row are returned.
+/// Otherwise, a match in more than one table is an error.
 pub async fn tables_with_event(
     session: &SqlSession,
     view: &RelayView,
@@ -229,6 +232,7 @@ pub async fn tables_with_event(
         .values()
         .filter(|table| table.may_select() && table.check_shape().is_ok());
     for table in readable_tables {
+        // This selects the unprocessed rows that have the ID.
         let condition =
             format!("{} AND NOT {}", view.state.unprocessed_sql(table), table.id_differs_sql(id));
         let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.name.sql());

@@ -35,6 +35,7 @@ impl RelayView {
         let slot = slot::describe(session, name).await?.filter(SlotInfo::is_local_pgoutput);
         let Some(stored) = StoredState::read(session, name).await? else { return Ok(None) };
         let catalog = Catalog::read(session, source, stored.table_oids()).await?;
+        // The effective state is the stored one in the current format, and without its progress if it was restored from a dump.
         let mut view =
             Self { state: stored.effective_state(&catalog, Some(source)), stored, catalog, slot };
         view.reconcile(source);
@@ -56,7 +57,8 @@ impl RelayView {
     }
 
     /// Pins all tables if a release with the older storage format ran last and did not stop cleanly. Its state then cannot show
-    /// whether the slot was recreated since. Call this only when taking the relay over, because a running one looks the same.
+    /// whether the slot was recreated since. Call this only when taking the relay over, because the state of such a release looks the
+    /// same while it is still running.
     pub fn pin_after_unclean_legacy_stop(&mut self) {
         // `current_state` is `None` if such a release wrote the state last.
         if self.stored.current_state().is_none() && self.stored.row.may_hide_recreated_slot() {
@@ -71,11 +73,9 @@ impl RelayView {
     /// Pins the tables whose rows may have been missed because the slot, the catalog or the configuration has changed.
     fn reconcile(&mut self, source: &PostgresConfig) {
         if let Some(slot) = &self.slot {
-            self.state.reconcile_slot(
-                slot,
-                self.stored.has_new_system_identifier(),
-                Timestamp::now(),
-            );
+            // `pg_upgrade` changes the system identifier, and recreates the slot.
+            let is_upgraded = self.stored.has_new_system_identifier();
+            self.state.reconcile_slot(slot, is_upgraded, Timestamp::now());
         }
         self.state.reconcile(source, &self.catalog);
     }

@@ -1,7 +1,10 @@
 //! Implements the relay's store for PostgreSQL: a background task that reads and writes `pgoutbox.parked` and stores receipts.
 //! It runs one job after the other, so that the relay never waits for the database.
 //!
-//! Between jobs, it tells the relay when its writes have become [durable](super::durability).
+//! Between jobs, it tells the relay when its writes have become [durable](super::durability), so that they would survive a failover.
+//!
+//! The parked events of one key form a *queue*. The answer `Fenced` ends the session: either another session has taken the relay
+//! over, or this one can no longer tell what is stored.
 //!
 //! The connection is opened by the first job. If receipts are stored, it stays open, because a server that has reached
 //! `max_connections` would not provide another.
@@ -61,7 +64,8 @@ pub fn start(
     content: &StoreContent,
     receipts: Option<ReceiptWriter>,
 ) -> Store {
-    let session = connector.session("parking");
+    let application_name_suffix = "parking";
+    let session = connector.session(application_name_suffix);
     let mut durability = DurabilityChecks::new();
     if let Some(barrier) = awaited_barrier(content) {
         durability.on_barrier(barrier);
@@ -193,6 +197,7 @@ impl StoreWorker {
             }
         };
 
+        // The rest of this method handles a failed job.
         let (StoreAnswer::Parked(Err(failure))
         | StoreAnswer::Loaded(Err(failure))
         | StoreAnswer::RequestApplied(Err(failure))) = &answer
@@ -227,6 +232,7 @@ impl StoreWorker {
                 parked => {
                     sabotage::abort_if_active(Fault::DieAfterParking);
                     return StoreAnswer::Parked(parked.map(|ParkedWrite { barrier, missing }| {
+                        // `missing` has the places of the events that could not be stored, and so remain unsettled.
                         ParkOutcome { missing, barrier: Some(barrier.into()) }
                     }));
                 }
@@ -243,7 +249,7 @@ impl StoreWorker {
         let is_delivered = |place: &Place| dead.iter().all(|(dead_place, _)| dead_place != place);
         let delivered: Vec<_> = places.iter().copied().filter(is_delivered).collect();
         let delivered_count = delivered.len();
-        // In these sabotages, a key "returns" to live delivery when its parked events are removed.
+        // Removing a key's parked events returns the key to live delivery, which is what `Return` means in these fault names.
         sabotage::abort_if_active(Fault::DieBeforeReturn);
         if sabotage::active(Fault::ReturnEarly) {
             return StoreAnswer::Removed { events: delivered_count, barrier: None };
@@ -299,6 +305,7 @@ impl StoreWorker {
         let position = self.start_position;
         let session = self.session.get().await?;
         let places = match request {
+            // These requests change nothing in `pgoutbox.parked`.
             ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => Vec::new(),
             ParkedRequest::Retry(filter) => parked::requeue(session, &holder, &filter).await?,
             ParkedRequest::Skip { filter, reason, by } => {
@@ -306,6 +313,7 @@ impl StoreWorker {
                 if let Some(writer) = &mut self.receipts
                     && !places.is_empty()
                 {
+                    // The receipts record that the events were skipped, by which operator, and why.
                     let skipped = Disposition::new(FinalOutcome::Skipped, Some(by), Some(reason));
                     writer.write_skipped(&mut self.session, &places, &skipped).await?;
                 }

@@ -42,14 +42,14 @@ const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 const LOCK_RELAY_ROW: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
 /// Inserts the relay row. It sets only the columns that even the oldest version of the table (format 0) has.
-/// The timeline is informational, and is corrected when the relay first streams.
+/// The timeline is informational, and is 1 until the relay first streams. `created_at` is set only if the relay created the slot (`$3`).
 const CREATE_RELAY: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at)
 SELECT $1, system_identifier::text, 1, $2::text::pg_lsn, CASE WHEN $3 THEN now() END FROM pg_control_system()
 ON CONFLICT DO NOTHING RETURNING slot";
 
 /// Inserts the state row. Because of the empty system identifier, a format 1 release takes it for a relay of another
-/// server, and therefore deletes no outbox rows.
+/// server, whose progress it cannot know. Its retention therefore deletes no outbox rows that this relay may still need.
 const CREATE_STATE: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
 VALUES ($1 || '/state', '', 0, '0/0', NULL) ON CONFLICT DO NOTHING";
@@ -66,7 +66,12 @@ WHERE slot = $1";
 /// 2. `state` updates the state row. If `$3` is given, that transaction must have been the last to write it.
 /// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
 ///
-/// [`StateWrite::run`] lists the parameters, and replaces each `$name$` with a condition.
+/// The mirror consists of a snapshot (`published_to`), its time (`published_at`), a summary of how each table is published
+/// (`published_of`) and the polling state (`polled`). `slot_limit`, format 1's bound on the slot's position, is not maintained.
+/// The lease is `held_by` and `held_until`.
+///
+/// [`StateWrite::run`] lists the parameters. It replaces `$incarnation$` with a condition that the server has neither restarted nor
+/// failed over, and `$is_original$` with a condition that the state row was not restored from a dump.
 const WRITE_STATE: &str = "\
 WITH owner AS MATERIALIZED (
     SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
@@ -101,7 +106,8 @@ pub(super) struct StateWrite<'a> {
     /// Whether the caller has taken ownership of the relay. Only the owner writes the mirror and the lease.
     pub(super) owns_epoch: bool,
     /// How long this process holds the lease from now on. Zero releases the lease, and `None` leaves it unchanged.
-    /// Commands pass `None`, because a fenced poller may still be sending.
+    /// Commands pass `None`: a polling relay that has lost its ownership to a command may keep sending until its lease expires, so
+    /// the next relay must still wait for that lease.
     pub(super) lease: Option<Duration>,
 }
 
@@ -195,7 +201,7 @@ impl<'a> StateTransaction<'a> {
         Ok(self.holder.insert(holder).clone())
     }
 
-    /// Records that the rows visible in `snapshot` were never meant to be sent.
+    /// Records that the rows visible in `snapshot` predate the relay, and were never meant to be sent. `None` clears that record.
     pub async fn set_start_snapshot(&self, snapshot: Option<&PgSnapshot>) -> Result<(), Failure> {
         let sql =
             "UPDATE pgoutbox.relay SET published_from = $2::text::pg_snapshot WHERE slot = $1";
@@ -210,6 +216,7 @@ impl<'a> StateTransaction<'a> {
         self.commit_with_lease(state, None).await.map(drop)
     }
 
+    /// Commits the statements that have run in this transaction, without writing the state.
     pub async fn commit_without_saving(self) -> Result<(), Failure> {
         self.session.commit(WRITING).await
     }
@@ -230,8 +237,9 @@ impl<'a> StateTransaction<'a> {
         self.write(state, None).await.map(drop)
     }
 
-    /// Starts a new row's epoch above any that an earlier relay of this name had, so that a frozen process stays fenced.
-    /// Each increment takes a transaction, so no epoch exceeds the current transaction ID.
+    /// Starts a new row's epoch above any that a dropped relay of this name had. A suspended process of that relay could otherwise
+    /// wake up to find its own epoch, and write again. The current transaction ID is high enough, because each increment of an
+    /// epoch has used up a transaction ID.
     pub async fn skip_earlier_epochs(&self) -> Result<(), Failure> {
         let sql =
             "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint WHERE slot = $1";
@@ -319,6 +327,7 @@ pub async fn set_timeline(session: &SqlSession, slot: &str, timeline: u32) -> Re
 
 /// Fails unless the session may write relay state. Writes nothing.
 pub async fn check_writable(session: &SqlSession) -> Result<(), Failure> {
+    // This statement needs the privileges `SELECT`, `INSERT` and `UPDATE`, but affects no row.
     let sql = "INSERT INTO pgoutbox.relay SELECT * FROM pgoutbox.relay WHERE false ON CONFLICT (slot) DO UPDATE SET timeline = 0";
     session.batch(WRITING, sql).await
 }

@@ -2,8 +2,10 @@
 //!
 //! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*. The relay
 //! suppresses the duplicates that it remembers, but any other one *rewinds* its key: consumers receive an old event last. This
-//! is harmless if the slot then sends the rest of the key. It may not, if it is lost, or if there was a *publication gap*, a
-//! period in which the publication did not cover the table. The backfill is then repeated.
+//! is harmless if the slot then sends the rest of the key. The rest can be missing if the slot is lost, or if there was a
+//! *publication gap*, a period in which the publication did not cover the table. The backfill is then repeated.
+//!
+//! A backfill closes a gap, so its record is a [`ClosedGap`]. The record goes through these stages:
 //!
 //! | From | Event | To |
 //! |---|---|---|
@@ -37,8 +39,9 @@ pub struct ClosedGap {
     /// The transaction that ended a publication gap by publishing the table again, or `None` if there was no such gap.
     pub closed_by: Option<u64>,
     pub stage: GapStage,
-    /// Whether the backfill began within the overlap of an earlier one. Even a remembered duplicate can then rewind its key,
-    /// because the keys that the earlier overlap has rewound are no longer suppressed.
+    /// Whether the backfill began within the overlap of an earlier one. Once a key has been rewound, the relay stops suppressing its
+    /// duplicates, so that its newer events follow. For a key that the earlier overlap has rewound, the relay therefore sends even
+    /// the duplicates that it remembers from this backfill.
     pub is_nested: bool,
 }
 
@@ -51,7 +54,7 @@ pub enum GapStage {
     Passed,
     /// The slot has repeated none of the backfill's rows yet.
     Overlapping,
-    /// The slot has repeated a row, and has the rest of that key.
+    /// The slot has repeated a row, and will also send the later rows of its key.
     Rewound,
     /// The slot has repeated a row, and may lack the rest of that key.
     MustRepeat,
@@ -80,16 +83,20 @@ impl State {
     pub fn record_backfill_start(&mut self, table: &Table, now: &PgSnapshot) {
         let Some(entry) = self.entry(table.oid) else { return };
         let is_polled_by_status_column = entry.mark.is_some();
+        // A repeat goes back to an earlier progress and restores the order of the rows. That is impossible if a status column defines
+        // what is processed, or if the table has no identity or serial column to sort by.
         if is_polled_by_status_column || table.order_column.is_none() {
             return;
         }
         let (Some(pin), Source::Slot) = (&entry.pin, self.checkpoint.source) else { return };
 
-        // These transactions wrote the catalog rows that publish the table. One that is newer than its progress ended a publication gap.
+        // These transactions wrote the catalog rows that put the table in the publication. If one of them committed after the table's
+        // stored progress, the table may have been unpublished until then, so the latest such transaction ended a publication gap.
         let coverage_xids = table.coverage_xids.iter().map(|xid| now.widen_xid(*xid));
         let closed_by =
             coverage_xids.filter(|xid| now.sees(*xid) && !entry.progress.snapshot.sees(*xid)).max();
 
+        // `overlap_until` is the position at which the overlap of the previous backfill ends.
         let is_nested = self.checkpoint.position < self.checkpoint.overlap_until;
         let gap = match entry.closed_gap.as_deref().filter(|it| it.is_in_overlap()) {
             // A repeat must cover the earlier backfill too, so it keeps that starting point.
@@ -149,7 +156,8 @@ impl State {
     /// must be repeated is pinned at its earlier progress.
     pub fn end_overlap(&mut self) {
         let has_slot = self.checkpoint.source == Source::Slot;
-        // While there is a slot, a table that is pinned again keeps its record for its next backfill.
+        // Without a slot, every record ends. With a slot, only those in an overlap do, and a table that has meanwhile been pinned
+        // again keeps its record, so that its next backfill can extend it.
         let entries =
             self.registry.tables.iter().filter(|(_, entry)| entry.pin.is_none() || !has_slot);
         let gaps = entries.filter_map(|(oid, entry)| Some((*oid, entry.closed_gap.as_deref()?)));
@@ -161,8 +169,8 @@ impl State {
         for (oid, gap) in ended {
             if gap.stage == GapStage::MustRepeat {
                 self.pin(oid, gap.pin.repair, REPEAT_REASON);
-                // A selection applies only to the rows within its scope. That is capped at the current progress, so that the earlier
-                // selections exclude no row that is unprocessed now.
+                // The repeat reuses the selections of the original backfill, but they must not exclude rows that were committed since.
+                // A selection applies only to the rows that the progress `scope` covers, so cap that at the current progress.
                 let processed = self.progress(oid);
                 let scoped = |selection: &Selection| {
                     let scope = selection.scope.as_ref().unwrap_or(&processed).min(&processed);
@@ -175,8 +183,9 @@ impl State {
                 });
             }
 
-            // The record of a publication gap is kept, because a crash can move the slot back into the overlap. That of a table's first
-            // backfill is not, or thousands of new tenant tables would each keep one.
+            // After a publication gap, the record is kept, because a server crash can move the slot back into the overlap. A table's
+            // first backfill is an exception: it also follows a publication gap, and with thousands of new tables, such as one per
+            // tenant, the records would bloat the state.
             let is_first_backfill = gap.progress.snapshot.is_empty();
             let keeps_record = has_slot && gap.closed_by.is_some() && !is_first_backfill;
             let kept = keeps_record.then(|| ClosedGap { stage: GapStage::Passed, ..gap }.into());

@@ -1,5 +1,8 @@
 //! Applies random transitions to a [`State`], and checks against a simple model that each table's progress covers exactly
 //! the transactions whose rows were read.
+//!
+//! The state starts as that of a streaming relay (`Source::Slot`), with no pins and nothing read. `Source::Tables` means that it polls.
+//! One transaction commits in each step, and every read reaches up to the present.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -65,7 +68,8 @@ proptest! {
                 }
             }
 
-            // A progress covers the transactions before its `horizon`, and those that its snapshot sees.
+            // A progress covers the transactions before its `horizon`, and those that its snapshot sees. Both must agree with the
+            // model, so the snapshot sees the newest transaction, `now - 1`, only if the table was read in this step.
             for (oid, model) in (0..).zip(models) {
                 prop_assert_eq!(state.progress(oid).horizon, model.read_before);
                 prop_assert_eq!(state.progress(oid).snapshot.sees(now - 1), model.read_before == now);
