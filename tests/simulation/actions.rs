@@ -13,7 +13,7 @@ pub struct History {
     pub actions: Vec<Action>,
 }
 
-/// Prints the body of a regression test.
+/// Formats the history as a call of `replay`, which can be pasted into a regression test to run it again.
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "replay(&{:?}, &{:?});", self.settings, self.actions)
@@ -37,21 +37,22 @@ pub enum Setting {
     SmallWindow,
     /// Sets `parking.max_events` to 3.
     SmallStore,
-    /// Sets `parking.max_events` to 2,000, so that a key's parked events can take several loads. Never generated.
+    /// Sets `parking.max_events` to 2,000, so that a key can have more parked events than the relay reads back at once. Never generated.
     MediumStore,
     /// Sets `max_rate` to 20 events per second.
     RateLimit,
     /// The Kafka client is faulty: it reports events as purged from its queue, and sends them anyway. Never generated.
     LeakyClient,
-    /// The resender does not wait for the table's backlog, which lets a short history mix live and resent events.
-    /// Never generated.
+    /// A resend starts sending without waiting until the table's existing rows are confirmed. This lets a short history mix first
+    /// deliveries with resent events. Never generated.
     ResendDuringBacklog,
     /// The store keeps receipts.
     Receipts,
     /// A webhook takes RabbitMQ's place. It has a limit on concurrent requests, can fail with an unknown outcome, and
     /// deduplicates resent events.
     Webhook,
-    /// The JSON Schema is in a registry. Each process starts with its first version.
+    /// The payloads' JSON Schema is in a registry, which has two versions of it. A relay process knows only the first version until
+    /// it refreshes the schema.
     Registry,
     /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose last record is two hours old.
     KafkaBatches,
@@ -109,7 +110,8 @@ pub enum Kind {
     Poison,
     /// The sink's client rejects it without sending it, until [`Action::AcceptPoison`].
     Unsendable,
-    /// The router rejects it. An even ID is above `max_event_size`, and an odd one violates the JSON Schema.
+    /// The router rejects it, for one of two reasons: an event with an even ID exceeds `max_event_size`, and one with an odd ID
+    /// violates the JSON Schema instead.
     Oversized,
     /// With [`Setting::Registry`], only the schema's second version accepts it.
     Evolved,
@@ -121,8 +123,8 @@ pub enum Kind {
 
 /// One step of a history.
 ///
-/// A `usize` without further explanation is an index, modulo their number, into the items to which the action can
-/// apply, such as the messages in flight.
+/// A `usize` without further explanation selects one of the items to which the action can apply, such as the messages in flight.
+/// It is an index that wraps around, so every value is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Adds an event to the application's open transaction.
@@ -197,7 +199,7 @@ pub enum Action {
     Execute(Execution),
     /// The core takes the store's next answer.
     Answer,
-    /// The store finds that all writes so far are durable, and queues that answer. This needs the standby.
+    /// The store queues an answer which says that all its writes so far are durable. This does nothing while the standby is lost.
     ReportDurable,
 
     /// An operator makes the relay reread the store's content.
@@ -210,8 +212,10 @@ pub enum Action {
     Skip(usize),
     /// Skips the events that only an operator can resolve.
     SkipUndeliverable,
-    /// Requests a resend of this key if it is even, or of all keys if it is odd. If a resend is already running, it
-    /// advances that one instead, by more steps for a higher key.
+    /// Starts or continues a resend. The number has two uses, so that one random value can vary both cases:
+    ///
+    /// - If no resend is running, an even number requests a resend of that key, and an odd number a resend of all keys.
+    /// - If a resend is running, it advances by some steps. A higher number gives more steps.
     Resend(Key),
     CancelResend,
     FailResendQuery,
@@ -238,7 +242,8 @@ pub enum Action {
 }
 
 impl Action {
-    /// Returns whether the action can keep a resend from completing a key. `Wait` can, because a request may time out.
+    /// Returns whether the action counts as a fault, which means that it might keep a resend from reaching a key's newest event.
+    /// Even `Wait` counts, because a request may time out meanwhile.
     pub fn is_fault(self) -> bool {
         !matches!(
             self,
@@ -282,8 +287,9 @@ pub enum Execution {
     Failed,
     /// Commits, but the connection is lost before the result arrives.
     Uncertain,
-    /// A load returns only one event, and a write fails to park oversized events because their outbox rows are missing.
+    /// Succeeds in part. A job that reads parked events returns only one. A job that parks events omits the oversized ones: their
+    /// payloads are not in memory, and it does not find the outbox rows from which to copy them.
     Partial,
-    /// A write omits its first event, as if another event's row had its place. Never generated.
+    /// A job that parks events omits the first of them, as if another event were already stored at the same place. Never generated.
     OmitsFirst,
 }

@@ -6,6 +6,7 @@
 //! - `RunSource`, `RunSink` and `RunStore` let one component do its pending work, and `Run` lets all of them.
 //! - `Deny` makes the broker deny access to a topic, until `Allow`.
 //! - `Wait` takes milliseconds. Rejected events are parked within 11 s, and retried within 60 s.
+//! - `ExpectInFlight` asserts the number of a sink's unacknowledged messages, and `ExpectStored` that of the parked events.
 //! - `ExpectSteadyCatchUp` delivers everything, and checks that each key and the confirmed position keep advancing.
 
 use crate::actions::Action::{
@@ -21,7 +22,7 @@ use crate::world;
 
 /// A RabbitMQ exchange, for which each key has one event in flight at a time.
 const EXCHANGE: usize = 2;
-/// The number of events in one transaction. They fit into the simulation's window.
+/// The number of events in one transaction. They fit into the simulation's window, which holds 64 events.
 const TRANSACTION_EVENTS: usize = 30;
 
 /// Commits events of one key for the denied exchange, and waits until they are parked.
@@ -32,7 +33,8 @@ fn park_transaction(key: Key) -> Vec<Action> {
     actions
 }
 
-/// The relay loads up to 1,000 parked events per destination here, and the 600 events of key 1 could take most of that room.
+/// In this configuration, the relay reads up to 1,000 parked events per destination back into memory. Key 1 has 600 (20 transactions),
+/// and must not take so much of that room that keys 0 and 2 have to wait.
 #[test]
 fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
     let mut actions = vec![Deny(EXCHANGE)];
@@ -79,7 +81,8 @@ fn begin_catch_up_before_a_backlog(transactions: usize) -> Vec<Action> {
 #[test]
 fn a_catch_up_fills_the_store_only_to_half() {
     let mut actions = begin_catch_up_before_a_backlog(30);
-    // `MediumStore` holds 2,000 events. To the 900 that were parked, the relay adds new ones only up to half of that.
+    // The 30 transactions have parked 900 events. `MediumStore` has room for 2,000, and during a catch-up the relay parks new events
+    // only until the store is half full.
     actions.push(ExpectStored(1000));
     replay(&[Setting::MediumStore], &actions);
 }
@@ -87,9 +90,13 @@ fn a_catch_up_fills_the_store_only_to_half() {
 #[test]
 fn a_catch_up_shrinks_a_store_that_is_over_half_full() {
     let mut actions = begin_catch_up_before_a_backlog(35);
-    // The store begins with 1,050 of 2,000 events. After the first retry, 17 delivered rows are removed together, and
-    // new events replace only half of them.
-    actions.push(ExpectStored(35 * TRANSACTION_EVENTS - 17 / 2));
+    // The store begins with 1,050 events, which is over half of the 2,000 that `MediumStore` allows. New events may then take only
+    // half of the room that deliveries free, so the store shrinks by the other half.
+    let initially_parked = 35 * TRANSACTION_EVENTS;
+    // This many delivered rows are removed together after the first retry. The number only reflects how far the script lets the
+    // catch-up run, and is not a limit of the relay.
+    let removed_rows = 17;
+    actions.push(ExpectStored(initially_parked - removed_rows / 2));
     replay(&[Setting::MediumStore], &actions);
 }
 
@@ -116,7 +123,8 @@ fn the_position_advances_through_a_backlog_behind_parked_events() {
 #[test]
 fn without_the_standby_the_position_waits_until_the_stream_has_passed_the_removal() {
     let mut actions = one_parked_event_before_a_backlog();
-    // Without the standby, the store cannot report the deletion as durable, so the expectation must fail.
+    // Without the database's synchronous standby, the store cannot report the deletion as durable. The expectation must then fail
+    // with `Standstill`, which says that the confirmed position did not move although events were delivered.
     actions.extend([LoseStandby, ExpectSteadyCatchUp]);
     let violation = world::run(&History { settings: Vec::new(), actions }).err().unwrap();
     assert_eq!(violation.check, Check::Standstill, "{violation}");

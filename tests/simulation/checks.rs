@@ -6,6 +6,10 @@
 //! An event's ID is its index in commit order. A message without a topic went to the dead-letter topic. A relay is
 //! *superseded* once another process has taken over. `coverage` only counts which situations the simulation has reached.
 //! [`World`] is the whole simulation: the committed events in `wal`, the `store`, and the `messages` that the brokers hold.
+//!
+//! Each event has a [`Kind`], which decides how it is treated. The broker rejects `Poison`, the sink's client `Unsendable`, and the
+//! router `Oversized`. `Unmatched` has no route, `Filtered` is dropped by its route, and `Evolved` needs a newer schema version.
+//! `Setting::Refused` is the routes' policy for rejected events.
 
 use std::fmt;
 use std::ops::Range;
@@ -98,18 +102,19 @@ pub(crate) use ensure;
 pub struct EventFacts {
     /// A broker has stored the event in its own topic. A resend or a dead letter does not count.
     pub is_written: bool,
-    /// Its key may continue without it.
+    /// The later events of its key need not wait for it, because it was skipped, or the configuration lets the relay give up on it.
     pub is_abandoned: bool,
     /// It was dropped by policy, skipped, or sent as a dead letter.
     pub is_disposed: bool,
     pub was_rejected: bool,
-    /// Its route has discarded it during a resend, so it does not count as the newest of its key.
+    /// A sink has rejected it, possibly during a resend, and its route drops or dead-letters rejected events. The last record of its
+    /// key may then be an older event.
     pub is_discarded: bool,
     /// A duplicate is allowed, because the outcome of an attempt was lost, or a skip warned that it may have been delivered.
     pub may_repeat: bool,
     /// An operator has skipped it, and was not warned that a broker may have it.
     pub is_retracted: bool,
-    /// It was in flight in a relay that was superseded.
+    /// It was in flight in a relay that was superseded, so it may reach the broker after events that the successor has sent.
     pub may_be_late: bool,
     /// The WAL position after the write that stored it, while the row exists.
     pub stored_at: Option<Position>,
@@ -234,7 +239,8 @@ impl World<'_> {
         }
         self.observe_store();
 
-        // For coverage, look for a key that has parked events both with and without a route.
+        // For coverage, look for a key that has parked events both with and without a route, and for a backfill (`table_read`) that
+        // parks events.
         let parked = || {
             self.store
                 .rows
@@ -253,6 +259,7 @@ impl World<'_> {
 
     /// Updates each event's facts from its row in the store.
     pub fn observe_store(&mut self) {
+        // This is the WAL position after the latest write. During a backfill it is zero, because no write has to wait for a standby.
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let parked_state = self.store.rows.get(&event.place).map(|row| row.state);
@@ -359,11 +366,12 @@ impl World<'_> {
             "a skip warned of {in_doubt} events, but a broker has {written:?}"
         );
         for id in ids {
-            // The operator was warned of such an event, and may still retry it.
+            // The warning covers the events that a broker has or may still get. The operator may retry those, which causes duplicates.
             let is_doubtful = in_doubt > 0 && (written.contains(id) || in_flight.contains(id));
             if is_doubtful {
                 self.facts[*id].may_repeat = true;
             }
+            // Unless a warning covers it, the event must not reach a broker from now on.
             self.facts[*id].is_retracted = in_doubt == 0 || !self.facts[*id].may_repeat;
         }
         Ok(())
@@ -387,6 +395,7 @@ impl World<'_> {
         {
             if other.key == event.key && !facts.is_written && !facts.is_abandoned {
                 let is_rabbitmq = |topic| self.routing.broker(topic) == Some(Broker::RabbitMq);
+                // An earlier event without a route could later be routed anywhere, so it holds back all events of its key.
                 let must_keep_order = other.topic == event.topic
                     || self.routing.is_unmatched(other)
                     || (is_rabbitmq(other.topic) && is_rabbitmq(event.topic));
@@ -445,9 +454,10 @@ impl World<'_> {
                     && self.wal.events[other].key == event.key
                     && !self.facts[other].is_abandoned
             };
+            let is_already_in_partition = ids_in_partition().any(|other| other == id);
             ensure!(
                 Order,
-                ids_in_partition().any(|other| other == id) || !ids_in_partition().any(is_newer),
+                is_already_in_partition || !ids_in_partition().any(is_newer),
                 "event {id} reached a new partition after a later event"
             );
         }
@@ -466,6 +476,7 @@ impl World<'_> {
                 facts.is_settled(),
                 "event {id} was confirmed before it was settled"
             );
+            // The relay knows that a write is durable once the stream has passed it, or the store has reported it as durable.
             let durable = stream.received().max(stream.reported_durable);
             let is_durable = facts.is_written
                 || facts.is_disposed

@@ -6,6 +6,14 @@
 //! the places to remove from their queues, and those of them that stay stored as dead letters.
 //!
 //! A *refusal* is the history of an event's failed deliveries. After a write, `missing` lists the events that were not stored.
+//! A refusal's `letter` is set while a dead letter has yet to reach its dead-letter destination.
+//!
+//! `store.call` runs a job and returns its answer, whereas `store.submit` only queues it. `skip` and `retry` build an operator's
+//! requests for the given IDs. These helpers are used throughout:
+//!
+//! - `event(id, key)` builds a parked event for the sink `kafka`. `rejected_event(id, attempts)` and `event_in_state` use key 0.
+//! - `queues` summarizes each queue as `(first ID, length)`.
+//! - `pages(store, first IDs, limit)` loads one page of each queue, as `(IDs, ID at which the queue continues)`.
 
 mod cassandra;
 mod subjects;
@@ -67,6 +75,7 @@ async fn an_event_is_loaded_as_it_was_parked(store: &mut impl StoreUnderTest) {
     let event = rejected_event(1, 3);
     let answer = store.call(StoreJob::Park(vec![event.clone()])).await;
     let StoreAnswer::Parked(Ok(outcome)) = answer else { panic!("{answer:?}") };
+    // A store that uses barriers must return a later one than before the write.
     assert!(outcome.missing.is_empty() && store.is_valid_barrier(outcome.barrier, before));
     let loaded = load(store, &[1], 1).await;
     assert_eq!(format!("{:?}", loaded[0].events), format!("{:?}", [event]));
@@ -143,6 +152,8 @@ async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnde
         assert_eq!(left.totals.events, 2);
     }
 
+    // A load finds its queue through the row at the given place. Row 1 is gone, but the dead row 2 still leads to event 3.
+    // Retrying event 2 then puts it back at the head of that queue.
     assert_eq!(pages(store, &[1], WHOLE_QUEUE).await, [(vec![], None)]);
     assert_eq!(pages(store, &[2], WHOLE_QUEUE).await, [(vec![3], None)]);
     let (_, after_retry) = apply_request(store, retry(&[2])).await;
@@ -162,6 +173,7 @@ async fn a_dead_letter_leaves_the_queue_of_its_key(store: &mut impl StoreUnderTe
         let refusal = Refusal { letter: letter.clone(), ..refusal(0) };
         store.call(StoreJob::Remove(vec![place(1)], vec![(place(1), refusal)])).await;
         let left = content(store).await;
+        // Event 1 now waits for the dead-letter destination in a queue of its own, so event 2 heads the key's queue.
         assert_eq!(queues(&left), [(1, 1), (2, 1)]);
         let queue = left.queues.iter().find(|it| it.first == place(1)).unwrap();
         assert_eq!(
@@ -181,12 +193,14 @@ async fn a_skipped_event_returns_only_when_retried_by_id(store: &mut impl StoreU
         (skipped, redeliverable_ids(&left), left.totals.events),
         (vec![1, 4], vec![1, 2, 3, 4], 2)
     );
-    assert!(apply_request(store, skip(&[1])).await.0.is_empty());
+    let (skipped_again, _) = apply_request(store, skip(&[1])).await;
+    assert!(skipped_again.is_empty());
 
-    // Neither parking, removal nor a retry of all events revives it.
+    // Neither parking, removal nor a retry of all events revives event 1. A retry returns the first ID of each affected queue.
     park(store, [event(1, 0)]).await;
     store.call(StoreJob::Remove(vec![place(1)], Vec::new())).await;
-    assert_eq!(apply_request(store, retry_all()).await.0, [2, 3]);
+    let (queue_heads, _) = apply_request(store, retry_all()).await;
+    assert_eq!(queue_heads, [2, 3]);
 
     let (queue_heads, left) = apply_request(store, retry(&[1])).await;
     assert_eq!((queue_heads, queues(&left)), (vec![1], vec![(1, 2), (3, 1)]));
@@ -211,11 +225,14 @@ async fn reopening_keeps_everything_but_halted_copies(store: &mut impl StoreUnde
         (queues(&found), redeliverable_ids(&found), found.totals.events),
         (vec![(1, 2)], vec![2, 3], 3)
     );
-    assert!(apply_request(store, skip(&[4])).await.0.is_empty());
+    // The copy of the halted event is gone, so there is nothing to skip.
+    let (skipped, _) = apply_request(store, skip(&[4])).await;
+    assert!(skipped.is_empty());
 }
 
 async fn a_superseded_session_cannot_write(store: &mut impl StoreUnderTest) {
     park(store, [event(1, 0), event_in_state(2, ParkedState::Dead)]).await;
+    // Another process takes over the store.
     store.supersede().await;
     store.submit(StoreJob::RecordRejection(place(1), refusal(1)));
     for job in [

@@ -50,9 +50,16 @@ situations! {
     FailedJob, UncertainWrite, MissingRow, Fenced,
     // An operator skipped or retried an event.
     Skipped, Retried,
-    // A key ended on a resent event, or a resend learned of new events that it has to repeat.
-    ResendChecked, ResendCaughtUp,
-    WindowFull, CrashWithPendingJob, WriteAfterTakeover, CleanStop, Reconnect,
+    // A key ended on a resent event.
+    ResendChecked,
+    // New events of a key arrived during its resend, which has to send them again after the old ones.
+    ResendCaughtUp,
+    // The window was full, or the process crashed while a store job was pending.
+    WindowFull, CrashWithPendingJob,
+    // A broker stored a message from a relay after another process had taken over.
+    WriteAfterTakeover,
+    // A session ended because it was asked to stop, or because it lost its source.
+    CleanStop, Reconnect,
     // A session lost its source before its receipts were stored, so they were carried over to the next session.
     CarriedReceipts,
     // Parked events got new routes, or one key had parked events both with and without a route.
@@ -71,12 +78,14 @@ situations! {
     WalPressure, ParkingCapped, SlotReleased,
     // A resend waited for commits to become visible, or for earlier events to be confirmed.
     ResendAwaitedVisibility, ResendAwaitedBacklog,
+    // The configuration changed in a history in which one process had taken over from another.
     ReconfiguredAfterTakeover,
     // The store reported a barrier as durable before the stream had reached it.
     DurableAheadOfStream,
     // Kafka expired a producer's state, or rejected a sequence number.
     ProducerExpired, OutOfOrderSequence,
-    // A Kafka batch was acknowledged only through a later one, or grew old while in flight.
+    // librdkafka reported a failed batch as delivered because a later one had succeeded, or batches were in flight for so long that
+    // the broker might have forgotten their producer.
     ImplicitAck, StaleBatches,
 }
 
@@ -91,10 +100,11 @@ pub enum Exemption {
     LastRecordOfSupersededRelay,
     /// A key ends on this old event, but a resend has listed the key as incomplete for that destination.
     KeyListedAsIncomplete,
-    /// The event arrived out of order, or its key ends on it. A resend had not finished that key when
-    /// it listed the whole table as incomplete.
+    /// A resend stopped in the middle of this event's key, and recorded the whole table as incomplete instead of single keys. The event
+    /// may therefore arrive out of order, or remain the last record of its key.
     TableListedAsIncomplete,
-    /// The event may have arrived out of order, because Kafka had evicted its producer. Only scripted histories have evictions.
+    /// The event may have arrived out of order, because Kafka had dropped its producer's sequence numbers without warning. That happens
+    /// only in histories that a test spells out, and never in random ones.
     ProducerEvicted,
 }
 

@@ -14,7 +14,7 @@ use pgoutbox::lsn::Lsn;
 use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
 use crate::routing::Routing;
 
-/// The two sinks have the first two names, or the last two after a simulated rename.
+/// The sinks for Kafka and RabbitMQ start with the first two names. When the simulation renames them, each takes the next name.
 pub const SINK_NAMES: [&str; 3] = ["kafka", "rabbitmq", "renamed"];
 pub const TOPIC_NAMES: [&str; TOPIC_COUNT] = ["t0", "t1", "t2", "t3"];
 
@@ -31,6 +31,7 @@ thread_local! {
         let file = None;
         Config::parse(text, file, /* env */ &|_| None).unwrap()
     };
+    /// The column layout of the simulated table `public.outbox`, in which every column is text.
     static SHAPE: Arc<Shape> = {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let columns = names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID });
@@ -82,6 +83,7 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
     }
     top_level_yaml += &format!("parking: {{{}}}\n", parking.join(", "));
 
+    // Each topic has a route that matches its name as the event type. A topic has no broker if its route has been removed.
     let route = |topic| {
         let name = TOPIC_NAMES[topic];
         let sink = routing.sink_name(routing.broker(topic)?);
@@ -112,6 +114,7 @@ routes:
     source.limits.window_events = window_events;
     // With 2 KiB per event, the limit on events is reached before the limit on bytes.
     source.limits.window_bytes = window_events * 2048;
+    // The short ordering key omits the aggregate type, which the default key includes.
     if routing.has_short_key {
         source.tables[0].order_by = vec!["aggregate_id".to_owned()];
     }
@@ -129,6 +132,7 @@ pub fn payload(kind: Kind) -> &'static [u8] {
     }
 }
 
+/// Builds the outbox row of an event. Its event type selects the route, and its aggregate ID is `key` as a single digit.
 pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
     let event_type = match kind {
         Kind::Unmatched => "unmatched",
@@ -136,7 +140,8 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         _ => TOPIC_NAMES[topic],
     };
     let payload = match kind {
-        // The router rejects both: an array violates the JSON Schema, and 1 GiB exceeds `max_event_size`.
+        // This kind stands for any event that the router rejects, and the ID alternates between two reasons. An array violates the
+        // JSON Schema. `Omitted` has only the size of a value that was too large to read, here 1 GiB, which exceeds `max_event_size`.
         Kind::Oversized if id % 2 == 1 => Value::Text(b"[]"),
         Kind::Oversized => Value::Omitted(1 << 30),
         _ => Value::Text(payload(kind)),

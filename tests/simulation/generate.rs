@@ -27,13 +27,17 @@ type Choice = (u32, f64, fn(&mut Generator) -> Action);
 const CHOICES: &[Choice] = &[
     (14, 1.0, Generator::insert),
     (3, 1.0, |_| Action::Commit),
+    // The core reads up to this many changes.
     (5, 1.0, |it| Action::Read(it.rng.random_range(1..=MAX_BATCH))),
     (2, 0.5, |_| Action::SavePosition),
+    // The clock advances by this many milliseconds. The values range from a batching delay to a long backoff.
     (10, 1.0, |it| Action::Wait(pick(&mut it.rng, &[30, 250, 1000, 3000, 11_000, 11_000, 60_000]))),
+    // `Run` lets the source, the sinks and the store do their pending work. The next three run only one of them.
     (12, 0.7, |_| Action::Run),
     (6, 1.0, |_| Action::RunSource),
     (8, 1.0, |it| Action::RunSink(it.broker())),
     (6, 0.8, |_| Action::RunStore),
+    // A broker stores, acknowledges or nacks a single message, and `Reports` passes the sinks' reports to the core.
     (5, 0.7, |it| Action::Write(it.broker(), it.candidate_index())),
     (4, 0.7, |it| Action::Ack(it.broker(), it.candidate_index())),
     (4, 0.5, |it| Action::AckOnly(it.broker(), it.candidate_index())),
@@ -45,17 +49,20 @@ const CHOICES: &[Choice] = &[
     (3, 0.6, |it| Action::Deny(it.topic())),
     (3, 0.3, |it| Action::Unavailable(it.topic())),
     (1, 0.3, Generator::outage),
+    // Other tables write this many bytes of WAL.
     (3, 0.4, |it| Action::OtherWal(WAL_BUDGET * pick(&mut it.rng, &[1, 3, 100]))),
     (3, 0.4, |it| Action::Degrade(it.topic(), it.degradation())),
     (3, 1.0, |it| Action::Allow(it.topic())),
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::AddPartition),
+    // The store executes its next job with this outcome, and `Answer` passes its next answer to the core.
     (3, 1.0, |_| Action::Execute(Execution::Complete)),
     (4, 0.3, |_| Action::Execute(Execution::Failed)),
     (4, 0.3, |_| Action::Execute(Execution::Uncertain)),
     (8, 0.4, |_| Action::Execute(Execution::Partial)),
     (4, 1.0, |_| Action::Answer),
     (3, 0.5, |_| Action::ReportDurable),
+    // An operator makes the relay reread, retry or skip parked events.
     (2, 0.3, |_| Action::Refresh),
     (2, 0.3, |_| Action::RetryAll),
     (2, 0.3, |it| Action::Retry(it.candidate_index())),
@@ -70,6 +77,7 @@ const CHOICES: &[Choice] = &[
     (2, 0.4, |_| Action::Crash),
     (1, 0.3, |_| Action::Takeover),
     (2, 0.4, |it| Action::Reconfigure(it.edit())),
+    // A backfill reads up to this many events.
     (2, 0.25, |it| Action::ReadTable(1 + it.candidate_index())),
 ];
 
@@ -126,7 +134,8 @@ pub fn history(seed: u64) -> History {
     };
     let mut actions = Vec::new();
     if let Some(outage) = outage {
-        // An outage needs an idle relay, and a new session has yet to confirm its first position.
+        // The outage action does nothing unless the relay is idle. A new session becomes idle only once it has confirmed its first
+        // position, so `Run` comes first.
         actions.extend([Action::Run, outage]);
     }
     actions.extend((0..length).map(|_| generator.random_action(&weights)));
@@ -145,6 +154,7 @@ pub fn kafka_history(seed: u64) -> History {
     // The inverted seed makes these choices independent of the ordinary history's.
     let mut rng = SmallRng::seed_from_u64(!seed);
     let mut actions = vec![Action::Run];
+    // Eight rounds of Kafka traffic alternate with three ordinary actions each. The remaining ordinary actions are not used.
     for other_actions in background.chunks(3).take(8) {
         actions.extend(kafka_round(&mut rng));
         actions.extend_from_slice(other_actions);
@@ -154,15 +164,15 @@ pub fn kafka_history(seed: u64) -> History {
 
 /// Sends a few events to one topic, and lets some of their batches fail.
 fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
-    // `Backdate` sets the age of the following records in minutes. The ages lie on both sides of the sink's limit for a recent
-    // record (30), and of the time after which the broker forgets a producer (120).
+    // `Backdate` sets the age of the following records in minutes. The ages lie on both sides of two limits. After 30 minutes, the
+    // sink considers a record too old to have several batches in flight. After 120, the broker forgets the record's producer.
     let mut actions = vec![Action::Backdate(pick(rng, &[0, 0, 0, 29, 31, 180, 180]))];
     for _ in 0..rng.random_range(1..=3) {
         let key = rng.random_range(0..2);
         let kafka_topic = 0;
         actions.push(Action::Insert(key, kafka_topic, Kind::Valid));
     }
-    // The wait ends the core's own batching.
+    // The core may hold events back briefly to batch them. After 100 ms, it has passed them to the sink.
     actions.extend([Action::RunSource, Action::Wait(100)]);
     if rng.random_bool(0.1) {
         let minutes: u64 = pick(rng, &[40, 180]);
@@ -185,11 +195,12 @@ impl Generator {
         construct(self)
     }
 
-    /// Delivers some events, and resends them among other actions. Inserts stop in the first half, because a new event would
-    /// hide that a resend has left its key on an old one.
+    /// Delivers some events, and resends them among other actions. Inserts stop in the first half of the history. A later insert would
+    /// become its key's last record, and so hide a faulty resend that has left an old event as the last record.
     fn resends(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
         let events = self.rng.random_range(3..16);
-        let idle_from = self.rng.random_range(0..length / 2);
+        let inserts_end_at = self.rng.random_range(0..length / 2);
+        // The brokers accept even poison events at first, so that those are delivered once and then rejected during the resend.
         let mut actions = vec![Action::AcceptPoison(true)];
         actions.extend((0..events).flat_map(|_| [self.insert(), Action::Run]));
         actions.extend([Action::Run, Action::SavePosition, Action::AcceptPoison(false)]);
@@ -200,7 +211,7 @@ impl Generator {
                 2 => Action::RunSink(self.broker()),
                 _ => self.random_action(weights),
             };
-            if index < idle_from || !matches!(action, Action::Insert(..)) {
+            if index < inserts_end_at || !matches!(action, Action::Insert(..)) {
                 actions.push(action);
             }
         }
@@ -231,7 +242,7 @@ impl Generator {
                 return Action::RefreshSchema;
             }
             match self.random_action(weights) {
-                // These actions expect events to be sent without a refresh.
+                // The checks in these actions assume that no event has to wait for a schema refresh, so the actions are replaced.
                 Action::Outage(..) | Action::LongOutage(..) => Action::Run,
                 other => other,
             }

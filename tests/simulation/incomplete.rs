@@ -1,7 +1,8 @@
 //! Checks the list of incomplete keys that a resend stores during the core's simulation.
 //!
-//! An *entry* of that list names one key, or a whole table. A listed key need not end on its newest event, so a relay
-//! could hide bugs by listing too much. This module therefore requires a real cause for every entry, and decides which
+//! An *entry* of that list names one key, or a whole table. A key normally has to *end on* its newest event, which
+//! means that this event is its last record at the destination. A listed key need not, so a relay could hide bugs by listing too much.
+//! This module therefore requires a real cause for every entry, and decides which
 //! messages an entry excuses. Events are identified by their index in commit order.
 //!
 //! The `World` is the simulation's whole state. A resend's *cursor* is the key that it has reached, and the *place* (position)
@@ -30,7 +31,8 @@ pub struct ResendFacts {
     pub was_reconfigured: bool,
     /// The events whose rows the resend has read.
     read_events: BTreeSet<usize>,
-    /// The keys that the resend has begun and its stored cursor has not passed, each with the number that the cursor uses for it.
+    /// The *open* keys: the resend has read some of their rows, but its stored cursor has not passed them. A resend gives each key
+    /// a number, which determines the order of the keys and identifies them in the cursor. That number is the value here.
     open_keys: BTreeMap<Key, i64>,
     /// How many events were visible to queries when the resend was requested.
     earlier_events: usize,
@@ -52,7 +54,7 @@ impl ResendFacts {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct AbandonedKey {
     key: Key,
-    /// The time at which the resend was requested, which identifies it, as in a [`Message`].
+    /// The time at which the resend was requested. It identifies the resend, whose messages have it as their `resend_header`.
     asked_at: Option<Bytes>,
 }
 
@@ -62,7 +64,7 @@ impl World<'_> {
         self.resend_facts.read_events.insert(id);
         let event = &self.wal.events[id];
         self.resend_facts.open_keys.insert(event.key, row.key);
-        // The router can reject these events.
+        // The router can reject an event that is too large, needs a newer schema version (`Evolved`), or has no route.
         if matches!(event.kind, Kind::Oversized | Kind::Evolved) || self.routing.is_unmatched(event)
         {
             self.resend_facts.rejected_keys.insert(event.key);
@@ -79,6 +81,7 @@ impl World<'_> {
                 self.resend_facts.waiting_events.insert(message.event);
             }
             Observation::Reached(Reached::Nack) => {
+                // The observation does not name the topic of the nack, so all of RabbitMQ's topics count as failing.
                 let topics = (0..TOPIC_COUNT)
                     .filter(|topic| self.routing.broker(*topic) == Some(Broker::RabbitMq));
                 self.resend_facts.failing_topics.extend(topics);
@@ -129,7 +132,8 @@ impl World<'_> {
         for edit in edits {
             if let IncompleteEdit::Add(entry) = edit {
                 self.check_new_entry(entry)?;
-                if entry.key.is_none() {
+                let lists_whole_table = entry.key.is_none();
+                if lists_whole_table {
                     self.abandon_unfinished_keys(entry);
                 }
             }
@@ -175,6 +179,7 @@ impl World<'_> {
             }
             IncompleteCause::Canceled => self.is_resend_canceled(),
             IncompleteCause::TableChanged | IncompleteCause::Rerouted => facts.was_reconfigured,
+            // The simulation has too few keys to fill the list.
             IncompleteCause::TooManyKeys => false,
         }
     }
@@ -183,8 +188,8 @@ impl World<'_> {
         self.resend.job.as_ref().is_some_and(|job| job.is_canceled)
     }
 
-    /// Records which keys an entry for the whole table covers. A key is unfinished if it is open, or if one of its rows has not
-    /// arrived, because the resend's second pass could send that row without the later ones.
+    /// Records which keys an entry for the whole table covers: the open keys, and those with a row that was read but has not reached
+    /// its destination. If the resend goes over the table again, it could send such a row without the later rows of its key.
     fn abandon_unfinished_keys(&mut self, entry: &IncompleteEntry) {
         let asked_at = Some(Bytes::from(entry.asked_at.to_string()));
         let mut keys: Vec<Key> =

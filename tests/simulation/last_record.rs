@@ -1,5 +1,5 @@
 //! Checks in the core's simulation that resent events arrive in order, and that each key ends on its newest event unless
-//! it is listed as incomplete (guarantee 18).
+//! a resend has listed it as incomplete. A key *ends on* the event that is its last record in a topic.
 //!
 //! Event IDs ascend in commit order. An event is *abandoned* if its key may continue without it, as after a skip.
 //! It *may be late* if a relay had it in flight when another took over. A message without a topic is a dead letter.
@@ -40,7 +40,9 @@ impl World<'_> {
             return Ok(!deduplicates);
         }
 
-        // A resumed resend retries a rejected event at a broker, and then repeats the rest of its key.
+        // An event that was rejected at first may arrive after later ones: when a resend resumes, it tries that event again, and then
+        // repeats the rest of its key. That is not allowed for a webhook, which would discard the repeated events.
+        // Any kind of event other than `Valid` may have been rejected.
         let is_retry = !deduplicates
             && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
         if is_retry || self.facts[id].may_be_late || earlier().all(|it| it.event < id) {
@@ -54,17 +56,19 @@ impl World<'_> {
 
     /// Checks each key's last record in each topic, once all faults have ended and the relay is idle.
     pub fn check_last_records(&mut self) -> Checked {
-        // A key need not end on an event that was abandoned or discarded, or whose row was deleted where a resend could
-        // not notice that: before the resend listed the key, or in the middle of a key that continues from an earlier batch.
+        // A key need not end on an event that was abandoned, or that its route discarded after a rejection. Nor need it end on an
+        // event whose row the application deleted unnoticed by the resend. That happens in two cases:
+        //
+        // - The row was already gone when the resend queried the rows of its key.
+        // - The key's rows span several of the resend's batches, and the row is in the middle of a later batch. That batch does not
+        //   know which destinations got the key's older events, so it cannot tell that one of them needed the deleted row.
         let is_required = |id: usize| {
+            let is_deleted_in_later_batch = self.resend.deleted.contains(&id)
+                && self.resend.rows_of_continued_keys.contains(&id);
             !self.facts[id].is_abandoned
                 && !self.facts[id].is_discarded
                 && !self.resend.deleted_before_listing.contains(&id)
-                && !self
-                    .resend
-                    .deleted
-                    .intersection(&self.resend.rows_of_continued_keys)
-                    .any(|it| *it == id)
+                && !is_deleted_in_later_batch
         };
 
         let mut by_key_and_topic = BTreeMap::<_, Vec<&Message>>::new();
@@ -94,6 +98,7 @@ impl World<'_> {
                 self.coverage.exempt(Exemption::LastRecordOfSupersededRelay, 1);
                 continue;
             }
+            // The only remaining excuse is that a resend has listed the key or its table as incomplete.
             let Some(excuse) = self.excuse_for_last_record(last) else {
                 let detail = format!("key {key} ends on an old event: {ids:?}");
                 return Err(Violation { check: Check::LastRecord, detail });

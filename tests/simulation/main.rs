@@ -78,6 +78,7 @@ fn run_and_shrink(history: History, is_verbose: bool) -> Result<Coverage, String
 }
 
 /// This test removes the faults from random histories, which otherwise rarely finish a resend before their first fault.
+/// `world::run` fails if a resend records a key as incomplete without a fault that explains it.
 #[test]
 fn a_resend_without_faults_leaves_nothing_incomplete() {
     let mut resends = 0;
@@ -91,6 +92,7 @@ fn a_resend_without_faults_leaves_nothing_incomplete() {
             }
         }
     }
+    // The generator devotes every fifth history to resends, which makes 50 of these 250.
     assert!(resends >= 50, "only {resends} histories had a resend");
 }
 

@@ -33,12 +33,14 @@ const VERBOSE: bool = true;
 
 #[test]
 fn generated_histories_record_only_settled_rows_as_processed() {
+    // `run_seeds` calls the closure for many seeds. It fails if any call does, or if the runs together miss an interesting case.
     crate::run_seeds(|seed, is_verbose| {
         let history = generate::history(seed);
-        // A successful run returns its coverage, which says what situations it has reached.
+        // A successful run returns its coverage, which says which of those cases it has exercised.
         world::run(&history, QUIET).map(|summary| summary.coverage).map_err(|violation| {
             let (history, violation) = shrink(history, violation);
             if is_verbose {
+                // This run only prints the steps of the shrunk history.
                 drop(world::run(&history, VERBOSE));
             }
             format!("{violation}\nreplay(&{history:?});")
@@ -58,6 +60,7 @@ fn a_seed_determines_the_trace() {
     assert!(HashSet::<u64>::from_iter(own_traces).len() > 45);
 }
 
+/// Removes actions from a failing history for as long as the same check fails. Returns the remaining actions and their violation.
 fn shrink(history: Vec<Action>, violation: Violation) -> (Vec<Action>, Violation) {
     shrink_list(history, violation, |actions| world::run(actions, QUIET).err())
 }

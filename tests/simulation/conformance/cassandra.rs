@@ -58,6 +58,7 @@ impl Cassandra {
     async fn take_lease(&self) -> Lease {
         let row = LeaseRow::read(&self.partition).await.unwrap().unwrap();
         let mut lease = Lease::for_takeover(self.partition.clone(), &row);
+        // The takeover takes effect with this write, which leaves the stored progress unchanged.
         lease.save(&row.progress).await.unwrap();
         lease
     }
@@ -66,12 +67,14 @@ impl Cassandra {
 impl StoreUnderTest for Cassandra {
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
+        // The cases park rows of the simulation's only outbox table, so the store gets the configuration of that table.
         let extra_settings = &[];
         let config = fixtures::config(extra_settings);
         let table_config = config.source.table_configs()[0];
         let store = ParkedStore::open(&lease, table_config).await.unwrap();
-        let sequence = 0;
-        let (worker, content) = store.start(Position::new(start, sequence));
+        // The second part of a position counts the rows that were already read at `start`.
+        let rows_read = 0;
+        let (worker, content) = store.start(Position::new(start, rows_read));
         self.worker = Some(worker);
         content
     }
@@ -88,8 +91,9 @@ impl StoreUnderTest for Cassandra {
         self.worker.as_mut().unwrap().next_answer().await.unwrap()
     }
 
-    /// Expects no barrier, because a parked event is as durable as the relay's stored position once it is written.
-    fn is_valid_barrier(&self, barrier: Option<Position>, _: Option<Position>) -> bool {
+    /// Expects a write to return no barrier. Cassandra stores parked events as durably as the relay's position, so the relay has
+    /// nothing to wait for before it confirms them.
+    fn is_valid_barrier(&self, barrier: Option<Position>, _before_write: Option<Position>) -> bool {
         barrier.is_none()
     }
 }

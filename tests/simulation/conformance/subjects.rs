@@ -56,7 +56,7 @@ impl Memory {
 
 impl StoreUnderTest for Memory {
     async fn open(&mut self, start: u64) -> StoreContent {
-        // A position counts rows only when polling or backfilling.
+        // A position consists of an LSN and a row count. The count is 0 in a stream, because only polling and backfills use it.
         let rows_read = 0;
         let (lease, content) = self.store.open(Position::new(start, rows_read), &mut self.wal);
         self.lease = Some(lease);
@@ -64,6 +64,7 @@ impl StoreUnderTest for Memory {
     }
 
     async fn supersede(&mut self) {
+        // Opening the store again issues a new lease, and so invalidates the one in `self.lease`.
         self.store.open(Position::default(), &mut self.wal);
     }
 
@@ -102,7 +103,8 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
 
     let run = async {
         let (server, _) = url.rsplit_once('/').unwrap();
-        let settings = Settings::parse(&format!("{server}/{database}"), None).unwrap();
+        let settings =
+            Settings::parse(&format!("{server}/{database}"), /* separate_password */ None).unwrap();
         let session = postgres::connect(&settings, NAME).await.unwrap();
         session.batch(NAME, SCHEMA).await.unwrap();
         let mut subject = Postgres { settings, session, worker: None };
@@ -118,9 +120,10 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
 
 impl StoreUnderTest for Postgres {
     async fn open(&mut self, start: u64) -> StoreContent {
-        // Taking over the parked events fences their previous holder.
+        // This raises the *epoch*, a stored counter that every write checks, so that earlier sessions can no longer write.
         let holder = EpochHolder::take(&self.session, NAME).await.unwrap();
-        let config = fixtures::config(&[]).postgres().unwrap();
+        let extra_settings = &[];
+        let config = fixtures::config(extra_settings).postgres().unwrap();
         let start = Lsn::new(start);
         let content = postgres::store::read_content(&self.session, &holder, start).await.unwrap();
         let connector = Connector::new(&config, &self.settings);

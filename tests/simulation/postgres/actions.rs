@@ -42,7 +42,7 @@ pub enum Action {
     /// Inserts in the connection's transaction, unless another one has locked the key.
     Insert(Connection, TableId, Key, RowKind),
     /// Writes so many unrelated rows that pgoutput streams the transaction before its commit. A history with this action
-    /// has `large_transactions: stream`.
+    /// configures the relay with `large_transactions: stream`, so that it asks for such streaming.
     Bulk(Connection),
     /// Another client advances the slot to the end of the WAL during the reader's next reconnect.
     MoveSlotAtReconnect,
@@ -52,7 +52,8 @@ pub enum Action {
     Rollback(Connection),
     /// Inserts in a transaction of its own.
     Write(TableId, Key, RowKind),
-    /// Deletes the visible row with this index, modulo their number. It counts backwards from the last table's newest row.
+    /// Deletes a visible row. The rows are listed table by table in commit order, and the index counts from the end of that list, so 0 is
+    /// the last row. An index that is too large wraps around.
     Delete(usize),
     /// Commits a transaction that touches no outbox table.
     Unrelated,
@@ -69,7 +70,7 @@ pub enum Action {
     /// Gives every row a new `xmin`.
     Rewrite(TableId),
 
-    /// The server crashes, and the slot loses this many of its updates.
+    /// The server crashes, and the slot falls back to the position that it had this many confirmations ago.
     CrashServer(usize),
     /// Promotes a standby that lacks this many WAL records. The flag says whether it has the slot.
     Failover(usize, bool),
@@ -82,13 +83,13 @@ pub enum Action {
 
     /// Restarts the relay with `Legacy` removed from its configuration, or added again.
     ToggleLegacy,
-    /// Restarts the relay with the current name of `Orders`.
+    /// Updates the configuration to the name that `Orders` has after a [`Action::Rename`], and restarts the relay.
     FollowRename,
-    /// Restarts the relay with `mode: table`. It switches back as soon as it has dropped the slot.
+    /// Restarts the relay with `mode: table`. Polling is not modeled, so the relay returns to streaming once it has dropped the slot.
     SwitchToPolling,
     /// An operator runs `pgoutbox recover`, which requests a backfill of every pinned table.
     Recover,
-    /// Restarts the relay as a release without receipts, or as this one again.
+    /// Restarts the relay as an older release that stores no receipts. Repeating the action returns to the current release.
     ToggleReceipts,
     /// The next write of receipts fails permanently.
     FailReceipts,

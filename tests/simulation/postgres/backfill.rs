@@ -43,7 +43,7 @@ pub struct Backfill {
     position: Position,
     /// The pages whose cursor is not stored yet. Each has its end position, the state after it, and its events' digests.
     pages: VecDeque<(Position, State, Vec<u64>)>,
-    /// The events that were parked when the backfill began, by the OID of their table.
+    /// For each table's OID, the filter that keeps the backfill from needlessly sending rows whose events were parked when it began.
     copies: BTreeMap<u32, CopyFilter>,
 }
 
@@ -77,7 +77,7 @@ impl Backfill {
                 self.state.backfill_target(self.config.source.postgres().unwrap(), table)?,
             ))
         });
-        // Continue with the cursor's table, or else begin the first one that has a target.
+        // Continue with the cursor's table, whose sort key `false` is the lowest, or else begin the first table that has a target.
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
         else {
             return Vec::new();
@@ -87,6 +87,7 @@ impl Backfill {
         let target = target.clone();
         let table = Arc::clone(table);
 
+        // A real query would fail if the table or a required column had been renamed since the session began.
         let definition = world.server.data.tables[id as usize];
         let has_table_changed =
             definition.lacks_column || id.describe(definition).name != table.name;
@@ -97,6 +98,8 @@ impl Backfill {
             return Vec::new();
         }
 
+        // `repeats_keys` is set if an old row may look unprocessed because it was rewritten. The later rows of its key must then be
+        // sent again too, so that the newest event remains the key's last record.
         let mut rows = if target.repeats_keys {
             with_rest_of_keys(&world.server, &self.state, id)
         } else {
@@ -106,10 +109,10 @@ impl Backfill {
             rows.retain(|row| (first..=last).contains(&(*row as i64)));
             rows.truncate(limit);
         } else {
-            // The physical order is arbitrary.
+            // Without a range of the order column, rows are read in their arbitrary physical order. Reversing them is the worst case.
             rows.reverse();
             let is_requested = self.state.pin_of(oid).unwrap().repair == Repair::Requested;
-            // An operator who requests such a backfill accepts that.
+            // An operator who requests such a backfill accepts the loss of order, so the checks must tolerate it.
             if is_requested {
                 for row in &rows {
                     world.facts[*row].is_unordered = true;
@@ -123,7 +126,7 @@ impl Backfill {
         {
             let phase = BackfillPhase::Ordered;
             let after = Some(*last as i128);
-            // `files` only matters to a cursor by `ctid`, and `rows` only to progress reports.
+            // The model omits `files`, which only a scan in physical order needs, and `rows`, which only progress reports use.
             self.state.checkpoint.backfill =
                 Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
         } else {
@@ -136,6 +139,7 @@ impl Backfill {
         world.print(("backfilled", &rows, self.position));
         world.coverage.record_if(Reached::Backfilled, !rows.is_empty());
 
+        // Backfilled rows have no known commit. They all share one stand-in LSN, and are told apart by an ordinal that counts them.
         let first = self.position.next_row_place();
         let events = rows.iter().map(|row| world.server.event(*row, &table));
         let events: Vec<_> = events.collect();
@@ -171,6 +175,7 @@ impl Backfill {
             for (oid, stored) in &world.server.data.state.registry.tables {
                 state.edit_entry(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
             }
+            // Every write of the state also exempts the rows whose receipts could not be stored.
             world.add_exemptions(&mut state);
             self.is_complete = state.action(self.config.source.postgres().unwrap(), &self.catalog)
                 != SessionAction::Backfill;
@@ -179,7 +184,8 @@ impl Backfill {
     }
 }
 
-/// Models the SQL of `EpochHolder::find_copies`, which finds the parked events whose rows a backfill will read.
+/// Builds the table's filter, as production does in SQL. It gets the copies, whose rows need not be sent again, and the last parked
+/// event of each key. If that event is older than a copy, the copy's row must be sent after all, to remain the key's last record.
 fn copies(server: &Server, table: TableId) -> CopyFilter {
     let will_be_read = pending_rows(server, &server.data.state, table);
     let order_value = |row: RowId| table.has_order_column().then_some(row as i64);
@@ -246,17 +252,18 @@ pub fn remove_parked_copies(
 
     // Go from the newest event to the oldest. An event that neither the backfill nor the slot will deliver again must
     // stay, and so must the earlier events of its key.
-    let mut finished_keys = Vec::new();
+    let mut keys_to_keep = Vec::new();
     let mut released = Vec::new();
     for event in
         store.rows.values().rev().filter(|event| world.server.rows[row_id(event)].table == id)
     {
         let is_copy = will_be_read.contains(&row_id(event));
-        if is_copy && !finished_keys.contains(&&event.key) {
+        if is_copy && !keys_to_keep.contains(&&event.key) {
+            // From now on, only the backfill can deliver this event.
             world.facts[row_id(event)].is_only_in_table = true;
             released.push(event.place);
         } else if !is_copy && event.place.commit_lsn < state.checkpoint.position {
-            finished_keys.push(&event.key);
+            keys_to_keep.push(&event.key);
         }
     }
     world.coverage.record_if(Reached::CopyReleased, !released.is_empty());

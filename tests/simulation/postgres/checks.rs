@@ -26,7 +26,7 @@ situations! {
     NewSlot, ReplacedSlot, Drain,
     // The publication did not cover a table, a pinned table's row had to wait, or a session found a table renamed.
     Gap, Held, Renamed,
-    // The relay confirmed an unaligned position, which shows that the position is not in the stored state.
+    // The relay confirmed a tagged position, instead of first writing the position to the stored state.
     Tagged,
     // The source failed or was fenced, a state write had an unknown outcome, or a failover lost commits.
     Fenced, UncertainWrite, LaggingFailover,
@@ -45,7 +45,8 @@ pub struct RowFacts {
     pub is_delivered: bool,
     /// The slot will not deliver the row, through no fault of the relay.
     pub is_only_in_table: bool,
-    /// The row's order is not guaranteed, because it was deleted early, or was in a gap of a table without an order column.
+    /// The row may be delivered out of order. Either the application deleted it, so that a backfill cannot read it, or the slot missed
+    /// it and its table has no column by which a backfill could sort.
     pub is_unordered: bool,
 }
 
@@ -75,7 +76,8 @@ impl World<'_> {
                     continue;
                 }
                 let is_delivered = self.facts[id].is_delivered;
-                // Retention keeps a row whose receipt is missing, and the audit reports it.
+                // An undelivered row that counts as processed is always a violation (`Published`). It is a worse one (`Deleted`) if the
+                // audit does not see a missing receipt, because nothing then keeps retention from deleting the row.
                 let lacks_receipt = self.lacks_receipt(&state, row);
                 ensure!(
                     Deleted,
@@ -95,7 +97,8 @@ impl World<'_> {
             }
         }
 
-        // `replaced_at` is set once the relay finds its slot replaced, which is right only if an action has disturbed the slot.
+        // The relay sets `replaced_at` when it concludes that someone else has replaced or moved its slot. Unless the simulation has
+        // really done so, or has failed over, that is a false alarm, whose backfill would send needless duplicates.
         ensure!(
             Duplicate,
             self.was_slot_disturbed || state.checkpoint.replaced_at.is_none(),
@@ -149,7 +152,8 @@ impl World<'_> {
         self.check_last_records()
     }
 
-    /// Checks that each key ends on its newest event, duplicates included. A receiver that deduplicates sees only the first
+    /// Checks that each key's last delivery, counting duplicates, is its newest event.
+    /// A receiver that deduplicates sees only the first
     /// deliveries, whose order [`Self::observe_delivery`] checks.
     fn check_last_records(&self) -> Checked {
         let rows = &self.server.rows;
@@ -157,10 +161,12 @@ impl World<'_> {
         for &last in self.last_records.values() {
             let table = rows[last].table;
             let key = rows[last].key;
+            // A failover may have lost the commit of a row that was already delivered.
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|(id, _)| *id == last);
             let is_ordered = |id: RowId| table.has_order_column() || !self.facts[id].is_unordered;
-            // A failover can lose the stored note that a backfill must be repeated, which excuses rows that the slot lacks.
+            // If the slot delivers an old row after newer ones were backfilled, the relay stores that it must repeat the backfill.
+            // A failover can lose that write. The newer rows that only a backfill can deliver are then not expected again.
             let was_forgotten = |id: RowId| self.has_lost_commits && !rows[id].is_streamed();
             let newer = self.server.visible(table).map(|(id, _)| id).find(|&id| {
                 id > last

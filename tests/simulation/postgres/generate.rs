@@ -26,19 +26,23 @@ const CHOICES: &[Choice] = &[
     (5, 0.4, |it| Action::Bulk(it.connection())),
     (1, 0.1, |_| Action::MoveSlotAtReconnect),
     (8, 1.0, |it| Action::Commit(it.connection())),
+    // This writes the commit record, but leaves the transaction invisible until `Commit`.
     (2, 0.3, |it| Action::StartCommit(it.connection())),
     (1, 0.3, |it| Action::Rollback(it.connection())),
+    // Unlike `Insert`, this commits its row immediately.
     (10, 1.0, |it| Action::Write(it.table(), it.key(), it.kind())),
     // The number selects a row, counting backwards from the newest.
     (2, 0.3, |it| Action::Delete(it.rng.random_range(0..4))),
+    // This commits a transaction that touches no outbox table.
     (2, 0.5, |_| Action::Unrelated),
     (6, 0.9, |it| Action::Publish(it.table())),
     (2, 0.6, |it| Action::Unpublish(it.table())),
+    // This creates a further outbox table, without adding it to the publication.
     (1, 0.5, |_| Action::CreateTenant),
     (2, 0.25, |it| Action::Rename(it.table())),
     (2, 0.15, |it| Action::RenameColumn(it.table())),
     (1, 0.15, |it| Action::Rewrite(it.table())),
-    // The slot loses this many of its updates.
+    // The crash sets the slot back by this many confirmations.
     (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),
     (1, 0.15, |_| Action::ToggleReceipts),
     (1, 0.15, |_| Action::FailReceipts),
@@ -47,7 +51,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),
     (1, 0.15, |_| Action::InvalidateSlot),
-    // These two restart the relay: with the table `Legacy` removed or added again, and with a table's new name.
+    // These two change the configuration. The first removes or adds the table `Legacy`, and the second adopts a renamed table's name.
     (1, 0.25, |_| Action::ToggleLegacy),
     (2, 0.5, |_| Action::FollowRename),
     (1, 0.15, |_| Action::SwitchToPolling),
@@ -55,7 +59,7 @@ const CHOICES: &[Choice] = &[
     // The reader takes up to this many messages, and `Flush` reports its position to the slot.
     (12, 1.0, |it| Action::Read(pick(&mut it.rng, &[1, 2, 5, 50]))),
     (5, 1.0, |_| Action::Flush),
-    // The guard runs a single query, or a whole check. A survey measures the unprocessed rows of a pinned table.
+    // The guard runs a single query, or a whole round of them (`Check`). A survey measures the unprocessed rows of a pinned table.
     (12, 0.7, |_| Action::Query(Execution::Complete)),
     (2, 0.3, |_| Action::Query(Execution::Failed)),
     (4, 0.5, |_| Action::Query(Execution::Uncertain)),
@@ -65,6 +69,7 @@ const CHOICES: &[Choice] = &[
     (6, 1.0, |_| Action::RunSink),
     (4, 1.0, |_| Action::RunStore),
     (3, 0.5, |_| Action::ReportDurable),
+    // This lets every component do its pending work.
     (5, 0.7, |_| Action::Run),
     // The clock advances by this many milliseconds.
     (12, 1.0, |it| Action::Wait(pick(&mut it.rng, &[10, 300, 300, 1100, 2500, 6000, 11_000]))),
@@ -78,6 +83,7 @@ pub fn history(seed: u64) -> Vec<Action> {
     let mut rng = SmallRng::seed_from_u64(seed);
     // Each unusual kind of row comes with the probability that a history has it.
     let kinds = [(0.35, RowKind::Poison), (0.3, RowKind::Filtered), (0.2, RowKind::WithoutXid)];
+    // `random_weight` returns 0 for an action that this history does not enable, and otherwise a random multiple of its weight.
     let weights = CHOICES
         .iter()
         .map(|(weight, probability, _)| random_weight(&mut rng, *weight, *probability));
@@ -118,7 +124,8 @@ impl Generator {
             |count| (0..count).map(|_| Write(table, self.key(), self.kind())).collect::<Vec<_>>();
         let missed = writes(2);
         let streamed = writes(1);
-        // The guard detects the gap, has it surveyed, and ends the session. The waits, in milliseconds, make its checks due.
+        // The first `Check` detects the gap, and the two `Survey` steps measure it. The second `Check` collects the result, and asks for
+        // a new session, which backfills. The waits, in milliseconds, let each check become due, and finally let the session end.
         let survey = [Read(50), Wait(300), Check, Survey, Survey, Wait(2500), Check, Wait(10)];
         [
             &[Unpublish(table)],

@@ -55,15 +55,17 @@ impl Fence {
     }
 }
 
+/// Returns the server's current snapshot, together with the end of its WAL.
 pub fn snapshot(world: &World<'_>) -> WalSnapshot {
     let progress = world.server.current_progress();
     let wal_end = world.server.wal_end();
-    // The length of the WAL serves as the server's time.
+    // `at` is the time of the snapshot. The modeled server has no clock, so the end of the WAL stands in for the time.
     WalSnapshot { progress, wal_end, at: Some(wal_end.to_string()) }
 }
 
 impl Guard {
-    /// Creates the guard of a session. `drain` is set if the session only streams up to that point, before it switches to polling.
+    /// Creates the guard of a session, which has taken over the stored state in `owned`. If the relay is switching to polling, `drain`
+    /// is the snapshot up to which the session must still stream.
     pub fn new(
         world: &World<'_>,
         fence: Fence,
@@ -162,7 +164,8 @@ impl Guard {
     /// Advances each running survey by a step, and requests a check to collect the outcomes.
     pub fn step_surveys(&mut self, world: &mut World<'_>) {
         let is_same_server = self.fence.server_run == world.server.server_run();
-        if self.surveys.step(world, is_same_server) {
+        let was_any_running = self.surveys.step(world, is_same_server);
+        if was_any_running {
             self.request_check(Some(Urgency::Immediate));
         }
     }
@@ -180,26 +183,30 @@ impl Guard {
             Query::Snapshot | Query::Write(_) if !self.fence.permits_writes(server) => {
                 return Err(Failure::transient("fenced").code(EPOCH_LOST));
             }
+            // This is the total number of rows that were inserted into these tables.
             Query::Statistics(oids) => Response::Statistics(
                 oids.iter().map(|oid| server.inserts[TableId::from_oid(*oid) as usize]).sum(),
             ),
             Query::Snapshot => Response::Snapshot(snapshot(world)),
+            // The tables are described again only if DDL has changed the catalog's signature.
             Query::Catalog { current, known } => {
                 let is_stale = current.signature != catalog_signature(&server.data.tables);
                 Response::Catalog(is_stale.then(|| settings.catalog(&server.data.tables, &known)))
             }
+            // This starts the surveys of `tables`, cancels all others, and returns the outcomes so far.
             Query::Survey { state, tables } => Response::Surveys(self.surveys.sync(&state, tables)),
             Query::Coverage => {
                 let gap = || Failure::fixable("the publication omits a table");
                 Response::Coverage((!settings.is_covered(&server.data.tables)).then(gap))
             }
             Query::Write(change) => {
-                // This table cannot be backfilled automatically, so the simulation counts how often streaming unpins it.
+                // The table `Legacy` has no order column, so it is not backfilled automatically. It can still be unpinned if the slot
+                // turns out to have delivered all its rows, which the coverage counts as `Rejoined`.
                 let legacy = TableId::Legacy.oid();
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
                 change.apply(&mut state);
-                // As in production, every write exempts the rows whose receipts were discarded from the audit.
+                // If some receipts could not be stored, this write exempts their rows from the audit, as in production.
                 world.add_exemptions(&mut state);
                 world
                     .coverage
@@ -227,6 +234,7 @@ impl Guard {
                 })
             }
             Query::WalEnd => Response::WalEnd(server.wal_end()),
+            // The tracker asks this only about the oldest format of the stored state, which has no progress and is not modeled.
             Query::Format => unreachable!("the session has stored state"),
         })
     }

@@ -28,6 +28,8 @@ impl World<'_> {
             state.expect_no_receipts();
             return;
         }
+        // A changed timeline reveals a failover, in which the slot may have passed events whose receipts were lost. Without a slot,
+        // that cannot happen, so no timeline is recorded.
         let timeline = (state.checkpoint.source == Source::Slot).then_some(self.server.timeline);
         state.expect_receipts(self.current_receipt_horizon(), timeline, &self.catalog(state));
     }
@@ -77,7 +79,8 @@ impl World<'_> {
         self.discarded_receipts.clear_stored(&pending);
     }
 
-    /// Exempts the parked events at `places` from the audit before they are removed, if this process has discarded receipts.
+    /// Exempts the parked events at `places` from the audit, if this process has discarded receipts, which may include theirs. Call it
+    /// before removing those events, because the audit would then find processed rows that are neither parked nor have a receipt.
     pub fn exempt_parked(&mut self, places: &[Place]) {
         if !self.has_discarded_receipts {
             return;
@@ -101,11 +104,14 @@ impl World<'_> {
     pub fn lacks_receipt(&self, state: &State, (id, xmin): (RowId, u64)) -> bool {
         let server = &self.server;
         let table = self.server.rows[id].table;
-        // A horizon whose transaction ID lies in the future is judged by its time alone.
+        // A row follows a horizon if both its creation time and its `xmin` do. If the server has not reached the horizon's transaction
+        // ID, as can happen after a failover, that ID is meaningless, and the time alone decides.
         let is_after_horizon = |horizon: ReceiptHorizon| {
             creation_time(id) >= horizon.time
                 && (xmin >= horizon.xid || server.current_progress().snapshot.xmax < horizon.xid)
         };
+        // An exemption covers the rows between two bounds: `after` is the table's progress before receipts were lost, and `before` is
+        // a horizon that follows the loss. `created` can narrow that down to ranges of creation times.
         let exempts = |exemption: &Exemption| {
             let precedes_loss = exemption
                 .after
@@ -118,11 +124,13 @@ impl World<'_> {
             !precedes_loss && !follows_loss && matches_creation_time
         };
 
-        !server.data.parked.has_receipt(id)
-            && state
-                .receipt_horizon(table.oid(), &table.describe(server.data.tables[table as usize]))
-                .is_some_and(is_after_horizon)
-            && !state.entry(table.oid()).unwrap().exemptions.iter().any(exempts)
+        if server.data.parked.has_receipt(id) {
+            return false;
+        }
+        let description = table.describe(server.data.tables[table as usize]);
+        let follows_receipt_horizon =
+            state.receipt_horizon(table.oid(), &description).is_some_and(is_after_horizon);
+        follows_receipt_horizon && !state.entry(table.oid()).unwrap().exemptions.iter().any(exempts)
     }
 }
 

@@ -5,6 +5,9 @@
 //!
 //! - `Orders`, `Legacy` and `Tenant` are outbox tables. `Legacy` has no order column, and `Publish` first creates `Tenant`.
 //! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open.
+//! - A row of the kind `Event` is ordinary. The broker rejects a `Poison` row, so the relay parks it and the later rows of its key.
+//! - `Publish` and `Unpublish` add a table to the publication and remove it. Rows written while it is missing form a gap.
+//! - `ReplaceSlot` drops and recreates the slot. `RunSink` and `RunStore` answer the pending messages and store jobs.
 //! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`. A second `Rename` undoes the first.
 //! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
 //! - `CheckUntilWrite` runs such a round, but stops before it writes the state.
@@ -70,14 +73,16 @@ fn rows_rewritten_between_the_snapshot_and_the_catalog_query_become_processed() 
 fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     let other_table = Write(Legacy, 0, Event);
     let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
-    // The key's last parked event loses its row, so the parked event before it cannot be removed for the backfill.
+    // Before a backfill, the relay removes the parked events whose rows it will read again, starting with each key's newest one.
+    // `Delete(2)` skips the two rows of `Legacy` and deletes the row of that newest event, so the earlier ones must stay parked too.
     let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
     replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
 }
 
 #[test]
 fn a_new_row_waits_for_a_backfill_that_is_repeated() {
-    // Transaction 0 begins before the table is published, so its row makes the relay repeat the backfill.
+    // Connection 0 begins its transaction before `Tenant` is published, and later inserts into that table. The relay must assume that
+    // this row is older than the backfilled ones, so it repeats the backfill after streaming the row.
     let gap = [Insert(0, Legacy, 1, Event), Publish(Tenant), Write(Tenant, 1, Event), Read(50)];
     let survey = [Check, Survey, Survey, Wait(2500), Check, Wait(10)];
     let backfill = [Read(1), RunSink, Read(2), Insert(0, Tenant, 0, Event), RunStore, Flush];

@@ -21,7 +21,7 @@ const TEXT_OID: u32 = 25;
 const TIMESTAMPTZ_OID: u32 = 1184;
 const XID8_OID: u32 = 5069;
 
-/// One table in the server's catalog.
+/// One table in the server's catalog. The simulated server numbers its DDL statements consecutively, and two fields use those numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Definition {
     pub exists: bool,
@@ -90,6 +90,7 @@ impl Settings {
             let legacy = if self.omits_legacy { "" } else { "public.legacy, " };
             let mode = if self.polls { "table" } else { "wal" };
             let large = if self.streams_large_transactions { "stream" } else { "spill" };
+            // The sink's type is irrelevant, because the simulation replaces its client with a model of RabbitMQ.
             let text = format!(
                 "source: {{postgres: {{url: unused, slot: simulation, mode: {mode}, large_transactions: {large}, tables: [public.{orders}, {legacy}'public.tenant_*']}}}}
 sinks: {{rabbitmq: {{kafka: {{brokers: 'unused:1'}}}}}}
@@ -110,7 +111,8 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         }
     }
 
-    /// Returns the catalog of the configured tables. It lists other tables only if their OIDs are among the `known` ones.
+    /// Returns the catalog of the configured tables. `known` has the OIDs of the tables in the relay's stored state. If such a table is
+    /// no longer configured, the catalog lists it as `unconfigured`.
     pub fn catalog(self, definitions: &[Definition; 3], known: &[u32]) -> Catalog {
         let mut catalog = Catalog::of([]);
         catalog.signature = catalog_signature(definitions);
@@ -127,8 +129,8 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
             };
 
             let mut table = Table::clone(&id.describe(definition));
-            // The fingerprint changes whenever the publication may have omitted rows. `coverage_xids` are the transactions
-            // that wrote the catalog rows behind it.
+            // The relay detects a gap by the table's *fingerprint*, which changes whenever the table leaves or rejoins the publication.
+            // `coverage_xids` has the transaction that made the last such change.
             table.coverage_xids = vec![definition.publication_xid as u32];
             table.fingerprint = definition.published_by.map(|it| it.to_string());
             list.insert(id.oid(), Arc::new(table));
@@ -167,6 +169,7 @@ fn build_table((id, is_renamed, lacks_column): TableVariant) -> Arc<Table> {
     }
     columns.push(("created_at", TIMESTAMPTZ_OID, "D", Some("now()")));
 
+    // The constant fields here and in `description` are required by the parser. They describe plain columns of an ordinary table.
     let column = |(number, (name, type_oid, category, default)): (
         i16,
         (&str, u32, &str, Option<&str>),
@@ -186,6 +189,7 @@ fn build_table((id, is_renamed, lacks_column): TableVariant) -> Arc<Table> {
     let mut catalog = Catalog::of([]);
     catalog.add(config.source.postgres().unwrap(), &description.to_string()).unwrap();
     let table = catalog.tables.into_values().next().unwrap();
+    // The production code must agree with the model on whether a required column is missing, and whether there is an order column.
     assert_eq!(
         (table.check_shape().is_err(), table.order_column.is_some()),
         (lacks_column, id.has_order_column())

@@ -32,7 +32,8 @@ pub struct Row {
     pub writer_xid: u64,
     /// The table at the time of the insert, by which the walsender decodes the row.
     pub definition: Definition,
-    /// The table changed after the transaction began, so pgoutput protocol 2 omits the row from an in-progress transaction.
+    /// Whether DDL changed the table between the start of the transaction and this insert. If pgoutput streams the transaction before
+    /// its commit (protocol 2), it omits such a row.
     pub follows_ddl: bool,
 }
 
@@ -136,6 +137,7 @@ impl Server {
 
     /// Identifies the current run of the server, which changes with every restart.
     pub fn server_run(&self) -> ServerRun {
+        // Runs are only compared with each other, so a constant and the number of restarts can stand in for the real identifiers.
         ServerRun::new("started", &self.restarts.to_string())
     }
 
@@ -150,7 +152,7 @@ impl Server {
             .collect();
         running.sort_unstable();
         let list: Vec<_> = running.iter().map(u64::to_string).collect();
-        // The text of a snapshot is `xmin:xmax:running`.
+        // The text of a snapshot is `xmin:xmax:running`. `xmin` can be 0, because `xmax` and the list alone determine what is visible.
         Progress::from_snapshot(
             format!("0:{}:{}", self.xmax, list.join(",")).parse::<PgSnapshot>().unwrap(),
         )
@@ -178,13 +180,14 @@ impl Server {
         self.data.rows.iter().copied().filter(is_visible)
     }
 
-    /// Returns whether `progress` counts the row as processed. This models the negation of `Progress::unprocessed_sql`.
+    /// Returns whether `progress` counts the row as processed, which production decides in SQL.
     ///
-    /// A row is processed if the snapshot sees its `xid` column, or if its `xmin` precedes the progress horizon.
-    /// A horizon of 0 covers no row.
+    /// Progress consists of a snapshot and a *horizon*, a transaction ID before which all rows are processed. A row is processed if the
+    /// snapshot sees the transaction in its `xid` column, or if its `xmin` precedes the horizon. A horizon of 0 covers no row.
     pub fn is_processed(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
         let row = &self.rows[id];
         let horizon = progress.effective_horizon();
+        // In the model, exactly the tables with an order column also have an `xid` column.
         let has_xid = row.table.has_order_column() && row.kind != RowKind::WithoutXid;
         let is_recent = horizon == 0 || (horizon..self.xmax).contains(&xmin);
         (has_xid && progress.snapshot.sees(row.writer_xid)) || !is_recent
@@ -201,6 +204,7 @@ impl Server {
         ids
     }
 
+    /// Returns the row as the relay decodes it, with the column layout of `table`.
     pub fn event(&self, id: RowId, table: &Table) -> OutboxEvent {
         let Row { key, kind, .. } = self.rows[id];
         let kind = if kind == RowKind::Poison { Kind::Poison } else { Kind::Valid };
@@ -273,6 +277,7 @@ impl Server {
                 .iter()
                 .any(|id| (self.rows[*id].table, self.rows[*id].key) == (table, key))
         };
+        // The inserting connection must not be committing, and no other connection may hold the lock on the key.
         let is_blocked = self.open.iter().enumerate().any(|(index, transaction)| {
             transaction.as_ref().is_some_and(|transaction| {
                 if Some(index) == connection {
@@ -355,7 +360,8 @@ impl Server {
         self.wal_end()
     }
 
-    /// Recovers from the first `records` of the WAL. Transaction IDs that these do not mention are used again.
+    /// Restarts the server with only the first `records` records of its WAL. Losing records stands for a failover, and begins a new
+    /// timeline. Transaction IDs above the highest surviving one will be assigned again.
     pub fn restart(&mut self, records: usize) {
         if records < self.wal.len() {
             self.timeline += 1;

@@ -70,14 +70,16 @@ enum Source {
     Backfill(Box<Backfill>),
 }
 
-/// The position that a write of parked events has to wait for. It serves as the in-memory store's log, and ignores
-/// appends because the session writes the WAL record itself.
+/// The position that must be durable before the events of a store job may be confirmed.
+///
+/// The in-memory store expects a [`Log`], to which it appends each write and which it then asks for the barrier. Here the session
+/// writes the WAL record itself after the job, so this type ignores the append, and returns a position that was computed in advance.
 struct Barrier(Position);
 
 pub struct Session<'a, 'h> {
     world: &'a mut World<'h>,
-    /// The simulated sink client, behind a mutex.
     process: &'a mut Process,
+    /// The simulated sink client. Its field `0` is the mutex around it.
     client: &'a SharedClient,
     core: Core<'a>,
     effects: Effects,
@@ -105,7 +107,8 @@ impl Log for Barrier {
 }
 
 impl Barrier {
-    /// Returns the barrier of the next store job, which adds a WAL record if `is_write`. It is zero unless the session streams.
+    /// Returns the end of the WAL after the next store job, which adds one record if `is_write`. Only an ordinary streaming session waits
+    /// for barriers, so the others get position zero.
     fn for_next_job(action: progress::SessionAction, world: &World<'_>, is_write: bool) -> Self {
         let end = server::record_lsn(world.server.wal.len() + usize::from(is_write));
         Self(if action == progress::SessionAction::Stream { end } else { Lsn::ZERO }.into())
@@ -123,6 +126,7 @@ impl Session<'_, '_> {
             } else if let Some(end) = self.effects.end.take() {
                 return self.finish(&end);
             } else if self.world.has_ended_round() {
+                // The action was the last one of a round of the drain.
                 match self.end_drain_round() {
                     Some(reason) => unfinished_reason = reason,
                     None => return self.check_complete().map(|()| Exit::Drained),
@@ -175,8 +179,8 @@ impl Session<'_, '_> {
             (Action::Wait(_), _) => self.tick()?,
             (Action::LoseSource, _) => self.lose_source()?,
             (Action::Stop, _) if self.core.accepts_stop() => self.step(Input::Stop)?,
-            // `Heal` ends all faults and repairs the configuration. The operator then restarts a relay that has halted at a
-            // table which is configured now.
+            // The reader halts at rows of a table that the configuration does not name. `Heal` has just ended all faults and repaired
+            // the configuration, so the operator restarts the relay.
             (Action::Heal, Source::Stream(stream)) if stream.is_halted => {
                 return Ok(Some(Exit::Process));
             }
@@ -188,6 +192,7 @@ impl Session<'_, '_> {
 
         if let Source::Stream(stream) = &mut self.source {
             stream.guard.forward_check_request(self.world);
+            // While the publication omits a table, the checkpoint need not keep up, so `check_complete` must ignore the events so far.
             if stream.guard.permit.coverage_gap.is_some() {
                 stream.last_event_end = None;
             }
@@ -229,7 +234,8 @@ impl Session<'_, '_> {
         }
     }
 
-    /// Reads from the source, and gives the core as many batches as it accepts. Each reserves a nominal byte of the window.
+    /// Reads from the source, and gives the core as many batches as it accepts. A batch must hold a share of the window, but sizes are
+    /// not modeled, so each reserves one byte.
     fn read(&mut self, limit: usize) -> Checked {
         self.read_source(limit);
         while self.effects.end.is_none()
@@ -312,6 +318,7 @@ impl Session<'_, '_> {
                 Some(StoreAnswer::Recorded)
             } else if self.fence.permits_writes(&self.world.server) {
                 if let StoreJob::Remove(places, _) = &job {
+                    // If receipts were lost, these events must become exempt from the audit before their parked rows disappear.
                     self.world.exempt_parked(places);
                 }
                 // The job changes a copy of the store, which is then committed as a WAL record.
@@ -395,11 +402,14 @@ impl Session<'_, '_> {
     fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
         if let SessionEnd::SourceLost(_) = end {
             *self.process = Process::default();
-            let (position, unrecorded) = self.core.resume_point();
-            self.world.coverage.record_if(Reached::CarriedReceipts, !unrecorded.is_empty());
-            self.world.store_receipts(&unrecorded)?;
+            let (position, unrecorded_receipts) = self.core.resume_point();
+            self.world
+                .coverage
+                .record_if(Reached::CarriedReceipts, !unrecorded_receipts.is_empty());
+            self.world.store_receipts(&unrecorded_receipts)?;
             if let Source::Stream(stream) = &self.source {
                 let epoch = self.fence.epoch;
+                // This is the position of the last checkpoint that the session has stored.
                 let stored = stream.guard.permit.stored;
                 self.process.resume =
                     Some(Resume { timeline: stream.timeline, epoch, stored, position });
@@ -412,7 +422,7 @@ impl Session<'_, '_> {
         Ok(if matches!(end, SessionEnd::Reopen) { Exit::Session } else { Exit::Process })
     }
 
-    /// Stores the final checkpoint, and confirms the positions up to its end.
+    /// Stores the final checkpoint. That write adds to the WAL, so the core then gets final batches, which only advance its position.
     fn close(&mut self) -> Checked {
         let Source::Stream(stream) = &mut self.source else { return Ok(()) };
         stream.guard.close(self.world);

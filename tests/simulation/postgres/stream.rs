@@ -40,9 +40,10 @@ pub struct Stream {
     pub is_halted: bool,
     /// The session was only to empty the slot before a switch to polling, and has reached that point.
     is_drained: bool,
-    /// A row had an outdated table name, so the session must end.
+    /// The session must end, because a row arrived under a name that its table no longer has. The name is part of the ordering key.
     pub has_failed: bool,
-    /// The end of the last transaction with events. It is cleared while the publication does not cover every table.
+    /// The end of the last transaction with events, which the stored checkpoint must have reached when the simulation ends. The session
+    /// clears it while the publication omits a table, to waive that expectation.
     pub last_event_end: Option<Lsn>,
     pub timeline: u32,
     progress: StreamState,
@@ -99,6 +100,7 @@ impl Stream {
         let mut changes = Vec::new();
         self.progress.set_permit(Arc::clone(&self.guard.permit));
         for _ in 0..limit {
+            // A change of the pgoutput protocol needs a new connection, which is made only between transactions.
             if let (None, Some(protocol)) = (self.open, self.progress.next_protocol()) {
                 self.reconnect(world, protocol);
             }
@@ -122,6 +124,7 @@ impl Stream {
             self.messages.pop_front();
         }
 
+        // Between transactions, the core may advance over WAL without events, as far as the guard has verified the publication.
         if self.open.is_none() && !self.is_halted {
             changes.extend(
                 self.progress
@@ -136,6 +139,7 @@ impl Stream {
     /// Sends a standby status update.
     pub fn flush(&mut self, world: &mut World<'_>) {
         self.progress.set_permit(Arc::clone(&self.guard.permit));
+        // If receipts could not be stored, the position gets a tag that tells this to the next process.
         let lacks_receipts = !world.discarded_receipts.is_empty();
         let position = self.progress.flush_position(self.guard.confirmed, lacks_receipts);
         self.progress.set_flushed(position);
@@ -161,6 +165,7 @@ impl Stream {
         if self.is_connected(world) && std::mem::take(&mut world.moves_slot_at_reconnect) {
             // Another client advances the slot between the two connections.
             world.server.slot_positions.push(world.server.wal_end());
+            // Tell the checks that the relay has reason to distrust the slot, and that no row so far is certain to be streamed.
             world.was_slot_disturbed = true;
             world.record_rows_missed_by_slot_from(Lsn::ZERO);
         }
@@ -263,6 +268,7 @@ impl Stream {
     ) -> bool {
         match message {
             Message::Begin(transaction) => {
+                // A transaction is refused only if it lies beyond the point up to which the slot was to be emptied.
                 self.is_drained =
                     !self.progress.admit_transaction(transaction.commit_lsn, || world.now.instant);
                 let next_ordinal = 0;
@@ -304,8 +310,9 @@ impl Stream {
         if !world.settings.includes_table(table, definition)
             && !world.settings.includes_table(table, current)
         {
-            // The reader skips a published table that it is not configured for. It halts at a renamed outbox, which can
-            // only be `Orders`, and at a table that has left the publication.
+            // The configuration has neither the table's name at the insert nor its current one. For `Orders`, this means that the
+            // outbox was renamed, so the reader halts. It also halts if the table has left the publication. Otherwise the table was
+            // removed from the configuration on purpose, and the reader skips its rows.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
             if self.is_halted {
                 changes.push(Change::Halt(Failure::fixable("an unknown table")));
@@ -336,6 +343,7 @@ impl Stream {
             }
         }
 
+        // After a backfill, the slot may repeat its events. `Change::Overlap` tells the core whether this event is one of them.
         if let Some(change) = self.progress.on_insert(oid, event, transaction.commit_lsn) {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
             world.coverage.record_if(Reached::Overlap, is_backfilled);

@@ -43,6 +43,8 @@ impl<'a, 'h> Session<'a, 'h> {
     ) -> Option<Self> {
         let settings = world.settings;
         let tables = &world.server.data.tables;
+        // Streaming needs a publication that covers all tables. Polling only needs the configured names and the required columns to
+        // exist. `Orders` is the only table whose configured name can become outdated.
         let is_readable = settings
             .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
@@ -61,6 +63,8 @@ impl<'a, 'h> Session<'a, 'h> {
         });
 
         let catalog = world.catalog(&state);
+        // Reconciling compares the stored state with the slot and the catalog, and pins the tables whose rows may have been missed.
+        // The model has no `pg_upgrade`.
         let is_upgraded = false;
         state.reconcile_slot(
             &SlotInfo { confirmed_flush_lsn: Some(slot), ..SlotInfo::default() },
@@ -72,7 +76,8 @@ impl<'a, 'h> Session<'a, 'h> {
         let action =
             next_session(config.source.postgres().unwrap(), &mut state, &catalog, has_usable_slot);
         world.prepare_receipts(&mut state);
-        if state.checkpoint.source == StateSource::Tables {
+        let has_switched_to_polling = state.checkpoint.source == StateSource::Tables;
+        if has_switched_to_polling {
             world.take_over(state);
             return None;
         }
@@ -88,12 +93,13 @@ impl<'a, 'h> Session<'a, 'h> {
         // The slot may deliver parked events again from `redelivered_from` on. A backfill's source is created further
         // down, because it must see the opened store.
         let (start, redelivered_from, source) = if action == progress::SessionAction::Backfill {
+            // Backfilled events get places after the last parked event that precedes `position`, and before the slot's next commit.
             let last_parked = store.rows.keys().copied().rfind(|place| place.commit_lsn < position);
             (backfill_start(position, last_parked), position.into(), None)
         } else {
             world.coverage.record_if(Reached::Resumed, resume.is_some());
             let resume = resume.map_or(Lsn::ZERO, |it| it.position.lsn());
-            // The relay encodes flags in a confirmed position as a small offset, which `untagged` removes.
+            // The slot may be at a tagged position, which `untagged` rounds up to the real one.
             let start = Position::from(untagged(slot).max(resume));
             let overlap = overlap(process, &store, &state, start.lsn(), &mut session_start);
             let tables = catalog.tables.values().cloned().collect();
@@ -150,13 +156,14 @@ fn take_ownership(
     } else if checkpoint.overlap_until == UNKNOWN_OVERLAP_END {
         checkpoint.overlap_until = world.server.wal_end();
     }
-    for (oid, _, name) in state.renames(catalog) {
-        state.edit_entry(oid, |entry| entry.name = name);
+    for (oid, _old_name, new_name) in state.renames(catalog) {
+        state.edit_entry(oid, |entry| entry.name = new_name);
         world.coverage.record(Reached::Renamed);
     }
 
     let mut own_transactions = OwnTransactions::default();
-    own_transactions.remember(world.take_over(state.clone()));
+    let takeover_xid = world.take_over(state.clone());
+    own_transactions.remember(takeover_xid);
     let fence = Fence { epoch: world.server.data.epoch, server_run: world.server.server_run() };
     // The digests in memory stay valid only if this process ran the preceding session, and the server has not restarted.
     let previous = process.last_session.replace((fence.epoch, fence.server_run.clone()));
@@ -183,7 +190,8 @@ fn take_ownership(
     (fence, own_transactions, store, SessionStart { continues_overlap, ..SessionStart::default() })
 }
 
-/// Stores which tables still have parked events after the stored position, because a backfill is queued ahead of those.
+/// Records in the stored state which tables have parked events after the checkpoint's position. Backfilled events get earlier places,
+/// and so overtake them. If the slot is then lost, the backfill must be repeated, or an old event would stay its key's last record.
 fn note_overtaken_events(
     world: &mut World<'_>,
     store: &MemoryStore,
@@ -197,8 +205,10 @@ fn note_overtaken_events(
     }
 }
 
-/// Returns the events that a backfill has settled, and that a stream from `start` may repeat. Keys whose repeated events
-/// must be sent anyway are added to `session_start`.
+/// Returns the events that a backfill has delivered or parked, so that a stream from `start` can suppress their duplicates.
+///
+/// A key whose last parked event came from the stream is added to `session_start.repeated_keys`. That event may be older than the
+/// backfilled ones, so their duplicates must follow it instead of being suppressed.
 fn overlap(
     process: &Process,
     store: &MemoryStore,
