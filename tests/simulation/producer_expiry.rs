@@ -8,6 +8,7 @@
 //! answer, and `Run` does both.
 //!
 //! The setting `KafkaBatches` enables this model of the broker. `FailBatch` takes the index of a batch and its error.
+//! `ExpectInFlight` asserts how many unacknowledged events the sink has.
 
 use crate::actions::Action::{
     self, Backdate, EvictProducer, ExpectInFlight, FailBatch, Insert, Run, RunSink, RunSource, Wait,
@@ -18,7 +19,8 @@ use crate::actions::Kind::Valid;
 use crate::actions::Setting::{KafkaBatches, ProducerExpiryMinutes};
 use crate::regressions::replay;
 
-/// Delivers one event, after which the partition may have several in flight, and then gives the sink two more.
+/// Delivers one event, because a partition may have several events in flight only after its first acknowledgement. Then gives the sink
+/// two more. Each wait outlasts the core's batching delay, so that the two reach the sink separately.
 #[rustfmt::skip]
 const TWO_IN_FLIGHT: &[Action] = &[
     Insert(0, 0, Valid), Run, Run, Run,
@@ -50,6 +52,7 @@ fn an_evicted_producer_loses_no_event() {
 
 #[test]
 fn records_keep_their_order_with_a_short_expiry() {
+    // Records of 25 minutes would be harmless with the default expiry of two hours, but are older than both of these expiry times.
     for minutes in [1, 20] {
         let settings = [KafkaBatches, ProducerExpiryMinutes(minutes)];
         let old_records: &[&[Action]] = &[&[Backdate(25)], TWO_IN_FLIGHT, FIRST_FAILS];
@@ -60,7 +63,8 @@ fn records_keep_their_order_with_a_short_expiry() {
     }
 }
 
-/// The sink cannot foresee the first eviction, so the simulation excuses a reordering only for that one.
+/// The sink cannot foresee the first eviction, so the simulation excuses a reordering after it. From then on, the sink must no longer
+/// rely on the broker to keep several batches in order.
 #[test]
 fn a_second_eviction_reorders_nothing() {
     let actions = [EVICTION.concat(), vec![Run, Run, Run], EVICTION.concat()];

@@ -15,6 +15,7 @@ thread_local! {
         texts.add("payload", &format!(r#"{{"type": {types}}}"#)).unwrap();
         let checks_formats = true;
         let schema = JsonSchema::compile(&texts, checks_formats).unwrap();
+        // Without framing, the payload is sent as it is, and not prefixed with the schema's ID.
         SchemaVersion::new(Schema::Json(schema.into()), id, Framing::None)
     });
 }
@@ -49,10 +50,11 @@ impl LoadedSchema {
         // All topics share one subject, so any name finds it.
         let subject = self.subjects.of_topic("");
         if let Some(started_at) = self.refreshing_since.take() {
+            // The registry answers with the versions that the process has not loaded yet.
             let added = VERSIONS.with(|versions| versions[subject.versions().len()..].to_vec());
             self.subjects.end_refresh(&subject, started_at, Ok(added));
         } else if subject.refresh_rank_if_due(self.loaded_at, now).is_some() {
-            // A subject has a rank only while its refresh is due.
+            // The rank only orders several subjects whose refresh is due, so its value does not matter here.
             subject.begin_refresh(now);
             self.refreshing_since = Some(now);
         }

@@ -17,6 +17,9 @@
 //! | `Partial`, `OmitsFirst` | A load returns one event and a write omits oversized ones, or a write omits its first event |
 //! | `SavePosition`, `ExpectConfirmed` | The confirmed position reaches the slot, or must have passed every event |
 //! | `Deny`, `Unavailable`, `Allow` | The topic starts or stops failing |
+//! | `BrokerDown`, `BrokerUp`, `ResetConnection` | A broker stops or returns, or its client loses the messages in flight |
+//! | `Crash`, `Stop`, `Disconnect` | The relay dies, stops cleanly, or closes its source. It then starts again |
+//! | `MoveRoute(topic)`, `RemoveRoute(topic)` | These edits route the topic to the other broker, or leave it without a route |
 //! | `Outage(broker, n)` | Every destination fails while n events are committed |
 //! | `Skip(n)`, `Retry(n)`, `RetryAll`, `Refresh` | An operator's *request* about the nth rejected or stored event, or all |
 //! | `Resend(key)` | Starts a resend, or advances the running one |
@@ -28,6 +31,8 @@
 //! `Refused` is the policy for rejected events. With `halt`, they stay in memory, and the store has only a *copy* for operators.
 //! `SmallWindow` holds 4 events, `SmallStore` holds 3, and `AttemptLimit` allows 2 attempts. `Webhook` puts a webhook in
 //! RabbitMQ's place, `Registry` adds a schema registry, and `ResendDuringBacklog` lets a resend start before the relay catches up.
+//! `HaltingRoute(topic)` gives one route the policy `halt`. The reply to a skip must *warn* the operator if a broker may have the event.
+//! A key *ends on* the event that reaches its destination last, and a *live* event is one that does not come from a resend.
 
 #![allow(clippy::enum_glob_use, reason = "histories are pasted as the simulation prints them")]
 
@@ -192,6 +197,8 @@ fn an_event_that_gains_a_route_precedes_an_oversized_one() {
 fn a_healthy_destination_behind_a_full_window_ends_an_outage() {
     for (broker, healthy) in [(Kafka, 1), (RabbitMq, 3)] {
         let outage = [Outage(broker, 20), Allow(healthy), Insert(3, healthy, Valid)];
+        // The 20 events of the outage overfill the window. The relay gets ample time to find the event for the healthy topic behind
+        // them, to park the others, and to confirm them all.
         let rounds = [Run, Wait(11_000)].repeat(30);
         replay(&[SmallWindow], &[&outage[..], &rounds, &[ExpectConfirmed]].concat());
     }
@@ -439,8 +446,8 @@ fn the_copy_of_a_halted_event_is_removed_although_it_waited_for_its_schema() {
     ]);
 }
 
-/// The second event is copied to the store because it waits behind a halted one. Its own route then
-/// applies `policy` to it.
+/// The first event halts its route, and the store gets a copy of the second because that waits behind it. Once the first is skipped,
+/// the second is rejected too. Its route has the given `policy`, and the relay must remove the copy after applying that.
 #[rustfmt::skip]
 fn reject_a_copied_event(policy: Setting) {
     replay(&[policy, HaltingRoute(2)], &[
@@ -459,7 +466,8 @@ fn the_copy_of_a_dead_lettered_event_is_removed() {
     reject_a_copied_event(DeadLetterTopic);
 }
 
-/// Every write omits the first event, so both stay in memory until their retry delivers them.
+/// Every attempt to park the two events stores only the second. Both therefore stay in memory until a retry delivers them, and the
+/// stored row of the second must then be removed.
 #[test]
 fn a_row_that_was_written_behind_a_missing_one_is_removed_after_its_delivery() {
     let rejection = [Insert(1, 2, Unsendable), Insert(1, 2, Valid), Run, AcceptPoison(true)];

@@ -45,10 +45,12 @@ pub struct StoredResend {
     pub incomplete: Vec<IncompleteEntry>,
     /// The events whose rows the application has deleted.
     pub deleted: BTreeSet<usize>,
-    /// The deleted events whose rows were already gone when a resend listed their key. A key need not end on one of these.
+    /// The deleted events whose rows were already gone when a resend listed their key. The resend cannot know of them, so the checks
+    /// allow it to leave an older event as the key's last record.
     pub deleted_before_listing: BTreeSet<usize>,
-    /// The events in the middle of a key that continues from an earlier batch. The new batch has forgotten the key's earlier
-    /// destinations, so the key need not end on one of these if it is deleted.
+    /// The rows, except the last, that a batch has listed for a key that an earlier batch began. The new batch does not know which
+    /// destinations got the key's older events. If one of these rows is deleted, the resend therefore cannot tell that a destination is
+    /// left with an old event, and the checks excuse that.
     pub rows_of_continued_keys: BTreeSet<usize>,
 }
 
@@ -109,9 +111,9 @@ impl StoredResend {
 }
 
 impl Session<'_, '_> {
-    /// Requests a resend of `key` if it is even, or of all keys if it is odd.
+    /// Requests a resend. So that one random number can produce both kinds, an even `key` selects that key, and an odd one all keys.
     pub fn request_resend(&mut self, key: Key) {
-        // The request time identifies a resend, so each action gets a second of its own.
+        // The request time identifies a resend, so it must be unique. The number of simulated actions so far serves as its seconds.
         let asked_at = Timestamp::from_micros(self.world.actions_taken as i64 * 1_000_000);
         let mut job = ResendJob {
             asked_at,
@@ -136,7 +138,7 @@ impl Session<'_, '_> {
     /// Lets the resender take up to `steps` steps, or fewer if it has to wait.
     pub fn run_resender(&mut self, steps: usize) -> Checked {
         for step in 1..=steps {
-            // `Drain` names the check that fails.
+            // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, step < MAX_RESEND_STEPS, "the resender never waits");
             if let Some(order) = self.resender.order.take() {
                 self.step(Input::Resend(order))?;
@@ -163,6 +165,7 @@ impl Session<'_, '_> {
 
         let step = self.resender.machine.next_step(self.world.now);
         match &step {
+            // These queries must first wait until the streamed transactions `xids` are visible, or they would miss rows.
             ResendStep::ListRows { xids, .. } | ResendStep::Read { xids, .. } => {
                 self.begin_wait(Awaited::Visibility { xids: xids.clone(), step })
             }
@@ -172,7 +175,7 @@ impl Session<'_, '_> {
 
     /// Carries out `step`, and gives the machine the result. Returns whether the resender can continue without waiting.
     fn execute_resend_step(&mut self, step: ResendStep) -> Checked<bool> {
-        // A session that another has superseded cannot save.
+        // Once another process has taken over, this session may no longer store the resend's progress.
         let is_owner = self.is_owner();
         let world = &mut *self.world;
         let now = world.now.instant;
@@ -209,7 +212,7 @@ impl Session<'_, '_> {
                 let layout = TableLayout {
                     oid: 1,
                     name,
-                    // The signature changes with the ordering key.
+                    // The machine compares this text to detect a changed ordering key, so any value that differs between the two keys works.
                     signature: world.routing.has_short_key.to_string(),
                 };
                 // The first argument identifies the database in which the OID is valid.
@@ -242,6 +245,7 @@ impl Session<'_, '_> {
                 // A full batch also includes the rows that share the place of its last row.
                 let last = rows.get(BATCH_ROWS - 1).map(|row| (row.key, row.place));
                 rows.retain(|row| last.is_none_or(|last| (row.key, row.place) <= last));
+                // The cursor's key continues from the previous batch. Record each of its rows that another one follows.
                 for pair in rows.windows(2) {
                     let row = &pair[0];
                     let next = &pair[1];
@@ -288,8 +292,10 @@ impl World<'_> {
     /// Returns the event's row as a resend lists it. Every two adjacent events share a place, to exercise ties.
     fn row(&self, id: usize) -> ResendRow {
         let key = self.wal.events[id].key;
-        // Key numbers start at 1, and each event without a key has its own. A changed ordering key negates them all.
-        let number = i64::from(key) + 1 + if key == NO_KEY { id as i64 } else { 0 };
+        // Each event without a key needs a key number of its own. `NO_KEY` is above all real keys, so adding the ID gives an unused one.
+        let keyless_offset = if key == NO_KEY { id as i64 } else { 0 };
+        // A changed ordering key must change every number, which the model does by negating them. They start at 1 for that reason.
+        let number = i64::from(key) + 1 + keyless_offset;
         ResendRow {
             key: if self.routing.has_short_key { -number } else { number },
             place: id as i64 / 2,
@@ -312,6 +318,7 @@ impl World<'_> {
         rows
     }
 
+    /// Describes the ordering key of `row`, which must be the first row to resend for that key.
     fn resend_key(&self, row: &ResendRow) -> ResendKey {
         let parts = key_parts(self.wal.events[row.id.parse::<usize>().unwrap()].key);
         // The short ordering key omits the first part, which is the aggregate type.
@@ -329,6 +336,7 @@ impl World<'_> {
         }
     }
 
+    /// Reads the event's row, or returns `None` if it is deleted or not visible yet.
     fn read_row(&self, id: usize) -> Option<ReadRow> {
         if id >= self.wal.visible_events() || self.resend.deleted.contains(&id) {
             return None;

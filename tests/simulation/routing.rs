@@ -22,6 +22,7 @@ impl Routing {
     pub fn route_hashes(&self) -> Vec<u32> {
         (0..TOPIC_COUNT)
             .filter(|topic| !self.is_removed[*topic])
+            // Each topic has two numbers: an even one for its initial broker, and the next odd one for the other broker.
             .map(|topic| 2 * topic as u32 + u32::from(self.is_moved[topic]))
             .collect()
     }
@@ -37,8 +38,8 @@ impl Routing {
         *flag = !*flag;
     }
 
-    /// Returns the name of the broker's sink. A rename gives each sink the next name in the list, so that one old name
-    /// becomes unknown and the other belongs to a different sink.
+    /// Returns the name of the broker's sink. A rename turns `kafka` into `rabbitmq`, and `rabbitmq` into `renamed`. Parked events then
+    /// refer either to a sink name that no longer exists, or to one that now belongs to the other broker.
     pub fn sink_name(self, broker: Broker) -> &'static str {
         let index = broker as usize;
         if self.are_sinks_renamed { SINK_NAMES[index + 1] } else { SINK_NAMES[index] }
@@ -57,7 +58,8 @@ impl Routing {
         Some(if self.is_moved[topic] { other } else { initial })
     }
 
-    /// Returns whether no route matches the event. A filtered event has a route of its own, which is never removed.
+    /// Returns whether no route matches the event. An event of the kind `Filtered` does not use its topic's route: it matches a separate
+    /// route that drops it, and that is never removed.
     pub fn is_unmatched(self, event: &Event) -> bool {
         event.kind == Kind::Unmatched
             || (event.kind != Kind::Filtered && self.is_removed[event.topic])

@@ -13,7 +13,18 @@
 //! - `SavePosition` passes the confirmed position to the slot, and `LoseSource` ends the source's stream.
 //! - `AcceptPoison` sets whether the sinks accept the events of the kind `Poison`.
 //!
-//! A resend *lists* a key or a table as incomplete, which *excuses* it from ending on its newest event.
+//! A key must *end on* its newest event, which means that this event reaches the destination last. A resend may *list* a key or a table
+//! as incomplete, which *excuses* it from that. The setting `Webhook` replaces RabbitMQ with a webhook that deduplicates resent events.
+//!
+//! | Check | Is violated if |
+//! |---|---|
+//! | `Confirmation` | An event is confirmed before it is settled |
+//! | `Delivery`, `Duplicate` | An event is lost, altered or invented, or is repeated within a session without a reason |
+//! | `Order`, `Resend` | An event overtakes an earlier one of its key, at its first delivery or within a resend |
+//! | `LastRecord`, `Incomplete` | A key ends on an old event, or is listed as incomplete without a reason |
+//! | `Isolation`, `Timeliness` | A failing destination holds back the confirmed position, or delays others or gets too many requests |
+//! | `Receipt`, `DeadLetter` | A receipt is missing or false, or a dead letter is sent to its original destination |
+//! | `Drain` | The relay does not finish its work after all faults have ended |
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
@@ -26,17 +37,22 @@ use crate::{DEFAULT_HISTORIES, generate, producer_expiry, shrink, world};
 fn every_sabotage_of_the_core_is_caught() {
     for (fault, check) in [
         (Fault::ConfirmEarly, Check::Confirmation),
+        // These three count a failed, a returned and a nacked message as delivered.
         (Fault::SkipResend, Check::Confirmation),
         (Fault::IgnoreReturn, Check::Confirmation),
         (Fault::AcceptNack, Check::Confirmation),
+        // This retries a failed event after the later events of its key.
         (Fault::ResendLate, Check::Order),
         (Fault::Reorder, Check::Order),
+        // This sends a duplicate with a different payload.
         (Fault::ChangeCopy, Check::Delivery),
         (Fault::InventEvent, Check::Delivery),
+        // This ends a key's resend without repeating the new events that arrived meanwhile.
         (Fault::EndStale, Check::LastRecord),
         (Fault::ForgetIncomplete, Check::LastRecord),
         (Fault::ResendPastFailure, Check::Resend),
         (Fault::IgnoreWalBudget, Check::Isolation),
+        // This leaves parked events with their old routes after a change of the configuration.
         (Fault::SkipReroute, Check::Order),
         (Fault::SkipSchemaRefresh, Check::Confirmation),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
@@ -84,7 +100,8 @@ fn a_superseded_relay_starts_no_request() {
             &[Insert(0, 2, Kind::Valid); 3],
             &[RunSource, Takeover],
             &[Run; 4],
-            // In the successor's new session, a repeated event is no longer a needless duplicate.
+            // The successor opens a new session and crashes, and the superseded relay resumes. Duplicates are checked per session, so
+            // the old event that it now sends violates `LastRecord` rather than `Duplicate`.
             &[SavePosition, LoseSource, Crash, Run, Run, Crash],
         ],
     );
@@ -109,7 +126,7 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
     use Action::*;
     let parked = [Deny(2), Insert(0, 2, Kind::Poison), Run];
     let retry = [Wait(60_000), Run, Run];
-    // A takeover that does not involve the dead letter is no excuse.
+    // The checks tolerate messages that were in flight at a takeover. An earlier, unrelated takeover must not hide the bug.
     for start in [&[][..], &[Takeover]] {
         assert_caught(
             Fault::RerouteLetter,
@@ -120,6 +137,7 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
     }
 }
 
+/// The sabotage sends without that write, so after the crash nothing shows that the canceled resend has left the key incomplete.
 #[test]
 fn a_resend_stores_a_key_as_started_before_it_sends() {
     use Action::*;
@@ -165,6 +183,8 @@ fn a_resend_needs_a_reason_to_list_a_table() {
     }
 }
 
+/// Changing the ordering key during the resend of key 2 lists the whole table. That must not excuse key 0, which a later, sabotaged
+/// resend leaves on an old event.
 #[test]
 fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
     use Action::*;
@@ -211,6 +231,8 @@ fn a_listed_key_excuses_only_the_destination_that_it_names() {
     }
 }
 
+/// The sabotage sends the later event to the key's new partition while the slot is still before the first event. After the restart,
+/// the first event is sent again, and follows the later one in that partition.
 #[test]
 fn a_new_partition_is_used_only_after_the_position_is_stored() {
     use Action::*;
@@ -234,7 +256,7 @@ fn a_resend_queries_rows_only_once_the_streamed_ones_are_visible() {
     use Action::*;
     let visible_event = [Insert(2, 2, Kind::Valid), Run, Run];
     let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run, Run];
-    // A timeout must not let the query run either.
+    // The wait for visibility times out after 10 s, which must not let the query run either.
     let resend = [Resend(2), Resend(2), Wait(11_000), Resend(2), Run];
     assert_caught(
         Fault::ListBeforeVisible,
@@ -250,7 +272,7 @@ fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
     let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2), Resend(0)];
     let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run];
     let continue_resend = [Resend(2), Run, Resend(2), Run, Resend(2)];
-    // The row that the resend cannot see looks deleted.
+    // With the sabotage, the resend takes the invisible row for a deleted one, and lists the key as incomplete without a reason.
     assert_caught(
         Fault::ReadBeforeVisible,
         Check::Incomplete,
@@ -259,12 +281,13 @@ fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
     );
 }
 
+/// A backfilled row may have a transaction ID from another server, which never becomes visible.
 #[test]
 fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
     use Action::*;
     let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, SavePosition, Resend(2), Resend(2)];
     let backfill = [Insert(2, 2, Kind::Valid), Commit, ReadTable(1), RunSource];
-    // Only a canceled resend queries its rows before the backfill has ended.
+    // A resend normally waits for the backfill to end, which would hide the bug. A canceled one queries its rows without that wait.
     let continue_resend = [CancelResend, Resend(2), Resend(2)];
     assert_caught(
         Fault::AwaitPolledXids,

@@ -3,6 +3,9 @@
 //! After the last action comes the *drain*, in which all faults end and the relay must finish its work. A *table read*
 //! simulates a backfill. A relay is *superseded* once another process has taken over. An event's ID is its index in commit
 //! order. `ensure!` returns a violation of the named check, and `coverage` only counts the situations that were reached.
+//!
+//! The `observe_` methods record what has happened in `world.facts`, which the checks read. An action's `nth` selects one of its
+//! candidates, such as the messages in flight.
 
 mod outage;
 mod progress;
@@ -56,7 +59,7 @@ pub struct Session<'a, 'h> {
     pub resender: Resender,
     core: Core<'a>,
     effects: Effects,
-    /// The simulated sink clients, indexed by `Broker`.
+    /// The simulated sink clients, indexed by `Broker`. The field `0` of each is the mutex around it.
     clients: &'a [SharedClient; 2],
     /// The schema versions that this process has loaded from the simulated registry.
     schema: &'a mut LoadedSchema,
@@ -65,7 +68,8 @@ pub struct Session<'a, 'h> {
     stream: Stream,
     /// The store jobs that wait to be executed, and the answers that wait for the core.
     store_worker: Worker,
-    /// An upper bound on the events in the core that came from the store, a resend or the lookahead.
+    /// An upper bound on the events in the core that came from the store, a resend or the lookahead. The memory check allows them in
+    /// addition to the window.
     extra_events: usize,
     /// The ID after the last event that the core has read, not counting those of the lookahead.
     read_until: usize,
@@ -108,6 +112,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
             self.apply(action)?;
+            // Record the current faults, which could justify that a running resend leaves a key incomplete.
             self.world.observe_resend_obstacles(&self.stream.events, self.effects.confirm);
             if let Some(exit) = self.exit {
                 return Ok(exit);
@@ -239,6 +244,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Degrade(topic, how) => {
                 self.change_conditions(|it| it.degraded[topic] = Some(how));
             }
+            // This degrades the topic under load, and checks that the events of other topics stay timely.
             Action::Isolate(topic, how) => self.check_isolation(topic, how)?,
             Action::Outage(broker, events) => {
                 let is_down = false;
@@ -284,11 +290,12 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.request_resend(key);
                 self.run_resender(INITIAL_RESEND_STEPS)?;
             }
-            // While a resend is running, the key only varies the number of steps.
+            // While a resend is running, `key` serves only as a random number from 0 to 4, which advances the resend by 1 to 9 steps.
             Action::Resend(key) => self.run_resender(1 + 2 * usize::from(key))?,
             Action::CancelResend => self.cancel_resend(),
             Action::FailResendQuery => self.resender.fails_next_query = true,
             Action::DeleteRow(nth) => {
+                // `nth` counts backwards from the newest visible row.
                 let id = self.world.wal.visible_events().checked_sub(nth + 1);
                 if self.world.resend.is_open() {
                     self.world.resend.deleted.extend(id);
@@ -394,7 +401,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 .coverage
                 .record_if(Reached::CarriedReceipts, !unrecorded_receipts.is_empty());
             self.world.store.record_receipts(&unrecorded_receipts);
-            // The next session starts there, so this stream must justify the position.
+            // The next session starts at `settled`, and reads nothing before it again, so it is checked like a confirmed position.
             if self.is_owner() && settled != self.effects.confirm {
                 self.world.check_confirmation(&self.stream, self.effects.confirm, settled)?;
             }
@@ -404,6 +411,7 @@ impl<'a, 'h> Session<'a, 'h> {
         let (situation, exit) = match end {
             SessionEnd::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
             SessionEnd::Stopped => (Reached::CleanStop, Exit::Process),
+            // A reopen is counted as the adoption of new partitions, which need a new session.
             SessionEnd::Reopen => (Reached::NewPartition, Exit::Reopen),
             SessionEnd::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
         };
@@ -440,7 +448,7 @@ impl<'a, 'h> Session<'a, 'h> {
         }
     }
 
-    /// Reads up to `limit` changes, if there are any and the window has room. A batch reserves only a nominal byte.
+    /// Reads up to `limit` changes, if there are any and the window has room. Sizes are not modeled, so a batch reserves one byte.
     fn next_batch(&mut self, limit: usize) -> Option<Batch> {
         if !self.is_owner() || self.stream.received() == self.world.wal.source_end() {
             return None;
@@ -474,6 +482,7 @@ impl<'a, 'h> Session<'a, 'h> {
         }
         if duration >= TICK_INTERVAL {
             let wal = &self.world.wal;
+            // The tick tells the core whether a table read has reached its end, or else how far the WAL has grown.
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
             let log = wal
@@ -489,6 +498,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 .coverage
                 .record_if(Reached::ParkingCapped, self.budget_state() == BudgetState::Capped);
             let mut sinks = self.effects.status.iter().flat_map(|it| &it.sinks);
+            // Only breakers that a hanging destination has opened count. The simulated sinks report those timeouts as "no response".
             let is_open = sinks.any(|sink| {
                 sink.open_breakers.iter().any(|breaker| breaker.reason.contains("no response"))
             });
@@ -517,9 +527,10 @@ impl<'a, 'h> Session<'a, 'h> {
     /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the core the reports.
     fn run_sink(&mut self, broker: Broker) -> Checked {
         self.with_client(broker, |client| {
+            let oldest = 0;
             for _ in 0..client.in_flight() {
-                client.write(0);
-                client.ack(0);
+                client.write(oldest);
+                client.ack(oldest);
             }
         })?;
         self.take_reports()
@@ -567,7 +578,8 @@ impl<'a, 'h> Session<'a, 'h> {
             .jobs
             .iter()
             .filter(|other| discriminant(*other) == discriminant(&job));
-        // Two writes of receipts may be pending, because the one before a removal does not wait for an earlier one.
+        // Only one job of each kind may be pending, except that `Record`, which writes receipts, may have two. Before the core removes
+        // delivered events from the store, it submits their receipts, even if an earlier write of receipts is still pending.
         let max_pending = if matches!(job, StoreJob::Record(_)) { 2 } else { 1 };
         let is_within_limit = pending.count() < max_pending;
         ensure!(
@@ -620,6 +632,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 Ok(())
             }
             Some(Ok(reply)) if self.is_skipping => {
+                // `in_doubt` is the number of skipped events that, as the reply warns, a broker may have received.
                 self.world.check_skip(&affected, &in_flight, reply.in_doubt)
             }
             _ => Ok(()),
@@ -656,8 +669,9 @@ impl<'a, 'h> Session<'a, 'h> {
         nth_wrapping((0..self.stream.events.end).filter(is_rejected_or_stored), nth)
     }
 
-    /// Builds a request to skip the unroutable events, and dead letters that fill a small store. Returns `None` if there are
-    /// none, because any request makes the core reconcile its queues with the store, which could hide a stall.
+    /// Builds a request to skip the events that would keep the drain from ending: the unroutable ones, and dead letters that fill a small
+    /// store. Returns `None` if there are none. Even an empty request would make the core reread the store, which could revive a core
+    /// that is stuck, and so hide a bug.
     fn skip_undeliverable(&self) -> Option<ParkedRequest> {
         let World { wal, store, .. } = &*self.world;
         let needs_skip = |id: &usize| {
@@ -668,6 +682,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 Some(ParkedState::Skipped) => false,
                 Some(ParkedState::Dead) => self.world.has_setting(Setting::SmallStore),
                 Some(ParkedState::Parked | ParkedState::Halted) => is_unroutable,
+                // An event that is not stored can only be waiting if the confirmed position has not passed it.
                 None => is_unroutable && event.place >= self.effects.confirm.next_row_place(),
             }
         };

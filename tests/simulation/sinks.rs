@@ -10,6 +10,17 @@
 //!
 //! A reset discards the messages in flight, written or not. A parameter `nth` selects one of the eligible messages,
 //! modulo their number, and the action applies to the oldest such message in the same lane.
+//!
+//! Besides the outcomes of messages, the client puts these reports into the core's mailbox:
+//!
+//! | Report | Meaning |
+//! |---|---|
+//! | `Room` | The core may enqueue again |
+//! | `Relane` | The core must look up the lane again for the events that wait in this lane |
+//! | `Withdrawn` | These messages were taken back before they reached the broker |
+//! | `Reset` | The core must enqueue all unanswered messages again, at the given pace |
+//!
+//! At the pace `SlowStart`, a lane has one message in flight until its first acknowledgement. At `OneByOne`, it never has more.
 
 mod batches;
 mod degraded;
@@ -89,8 +100,8 @@ pub struct Message {
     pub key: Key,
     /// Whether the message was in flight when another relay took over.
     pub is_superseded: bool,
-    /// Whether the message came from the first producer that Kafka forgot without warning. It may then be out of order,
-    /// because the sink still relied on Kafka to reject a gap in the sequence numbers.
+    /// Whether Kafka had dropped the sequence numbers of this message's producer without warning (an *eviction*), for the first time
+    /// in this sink's life. The checks then tolerate disorder, because the sink could not know that Kafka would accept a gap.
     pub follows_eviction: bool,
 }
 
@@ -181,6 +192,7 @@ impl SinkClient for SharedClient {
     /// Returns the event's lane, and whether that lane accepts events now.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let client = self.0.lock();
+        // `ordering_key` is the key's hash. Events without a key are spread over the lanes by their IDs.
         let hash = event.ordering_key.unwrap_or_else(|| event_id(event) as u64);
         if client.broker == Broker::RabbitMq {
             return (Lane(hash), true);
@@ -409,7 +421,7 @@ impl Client {
         self.observations.extend(events.map(Observation::Abandoned));
     }
 
-    /// Replaces the producer, and reports the messages that it has not transmitted.
+    /// Replaces Kafka's producer, and reports the messages that the broker has not written as withdrawn.
     fn purge(&mut self) {
         let unwritten: Vec<_> = self.in_flight.extract_if(.., |it| !it.is_written).collect();
         if !unwritten.is_empty() {
@@ -441,6 +453,8 @@ impl Client {
 
         if message.value == payload(Kind::Unsendable) && self.is_poison(&message) {
             self.reject_as_poison(id, message);
+            // Kafka's lanes can have several events in flight. The client pauses until the core has seen the rejection, so that no later
+            // event of the key overtakes the rejected one.
             if self.broker == Broker::Kafka {
                 self.report(Report::Room);
                 self.paused_until_report = self.report_count;
@@ -448,6 +462,7 @@ impl Client {
         } else {
             self.requests += 1;
             if self.models_kafka_batches() {
+                // The detailed model of Kafka also puts the event into a record batch.
                 self.submit(id, message.lane);
             }
             self.in_flight.push(InFlight { id, message, is_written: false, age: Duration::ZERO });
@@ -466,7 +481,8 @@ impl Client {
     }
 
     /// Selects a lane, and returns the index in `in_flight` of its oldest message with this value of `is_written`. Lanes thus
-    /// progress independently of each other, each in order. Returns `None` if the broker is down or that message is delayed.
+    /// progress independently of each other, each in order. Returns `None` if the broker is down or if that message's
+    /// destination hangs or is too slow to answer yet.
     fn select_lane_head(&self, nth: usize, is_written: bool) -> Option<usize> {
         if self.is_down() {
             return None;
@@ -500,7 +516,7 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            // For a webhook, the failure does not say whether it affects other events too.
+            // For a webhook, `with_sink_scope` marks it as unknown whether the failure affects other events too, as with an HTTP error.
             self.complete(index, Outcome::Returned(self.with_sink_scope(failure)));
             return;
         }
@@ -524,7 +540,7 @@ impl Client {
         {
             self.store_at_broker(next);
         }
-        // With one event in flight per lane, the next rejection identifies the event that caused it.
+        // If the lane had other messages in flight, the relay continues one by one, so that a rejection identifies its event.
         self.reset(if next.is_some() { Pace::OneByOne } else { Pace::SlowStart });
     }
 
@@ -572,6 +588,7 @@ impl Client {
     }
 }
 
+/// Returns the lane of a topic's partition. Each topic has its own range of `MAX_PARTITIONS` lane numbers.
 fn partition_lane(topic: Topic, number: u64) -> Lane {
     Lane(topic as u64 * MAX_PARTITIONS + number)
 }

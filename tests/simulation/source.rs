@@ -20,15 +20,16 @@ use crate::store::Log;
 /// The maximum number of changes that the source sends in one batch.
 pub const MAX_BATCH: usize = 4;
 
-/// The relay's WAL budget in bytes. The simulated events alone never exceed it. The relay may spend a tenth of an
-/// outage's WAL on parked events, and a tenth of this budget is enough for one.
+/// How many bytes of WAL the slot may retain during an outage before the relay parks events. Only unrelated writes can exceed it,
+/// because the simulated transactions are tiny. The relay limits the size of those parked events to a tenth of the outage's WAL,
+/// so this much WAL lets it park one event.
 pub const WAL_BUDGET: u64 = 10_000;
 
 /// The transaction ID of the rows of a table read, as after a restore from another server. It never becomes visible.
 pub const FOREIGN_XID: u32 = u32::MAX;
 
-/// How far one transaction advances the log. From the previous end, its commit is at +1 and its own end at +3, which
-/// leaves +2 for the rows of a table read.
+/// How far one transaction advances the log. A transaction that starts at LSN `n` commits at `n + 1` and ends at `n + 3`. The slot is
+/// always at such an end, so the LSN just below it, `n + 2`, is free for the rows of a table read.
 const TRANSACTION_BYTES: u64 = 3;
 
 /// A committed event.
@@ -131,8 +132,8 @@ impl Wal {
         self.visible_until = None;
     }
 
-    /// Returns the position up to which the standby has every write. Returns `None` while it is missing, and during a table
-    /// read, which has no barriers.
+    /// Returns the position up to which the standby has every write. Returns `None` while the standby is missing, and during a table
+    /// read, in which the relay does not wait for its writes to reach the standby.
     pub fn durable_position(&self) -> Option<Position> {
         let is_standby_missing = self.visible_until.is_some();
         if is_standby_missing { None } else { self.barrier() }
@@ -187,6 +188,7 @@ impl Wal {
 
     /// Returns the number of events before `position`, which is also the ID of the next one.
     pub fn events_before(&self, position: Position) -> usize {
+        // `next_row_place` turns the position's LSN and row count into the place of the first row that can follow it.
         self.events.partition_point(|event| event.place < position.next_row_place())
     }
 
@@ -245,7 +247,8 @@ impl Stream {
         for (lsn, entry) in entries {
             let change = match entry {
                 Entry::Begin => {
-                    // A table read may have taken the transaction's first events.
+                    // `Begin` carries the ordinal of the first event that follows. That is not 0 if a table read has taken the
+                    // transaction's first events out of the stream.
                     let next_event = wal.events.get(self.events.end);
                     let ordinal = next_event.map_or(0, |event| event.place.ordinal);
                     Change::Begin(transaction(*lsn), ordinal, ReadFrom::Stream)

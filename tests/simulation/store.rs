@@ -99,7 +99,7 @@ impl MemoryStore {
         job: &StoreJob,
         wal: &mut impl Log,
     ) -> Option<StoreAnswer> {
-        // Receipts are exempt from fencing, because an outcome is true whichever relay records it.
+        // `Record` stores receipts. It is exempt from fencing, because an event's outcome is true whichever relay records it.
         let needs_lease = is_write(job) && !matches!(job, StoreJob::Record(_));
         if needs_lease && !self.is_held_by(lease) {
             if matches!(job, StoreJob::RecordRejection(..)) {
@@ -161,8 +161,11 @@ impl MemoryStore {
         })
     }
 
-    /// Stores `event`, or updates the row at its place. A halted row takes the event's route and state, and a parked row can
-    /// become dead or skipped. A row keeps its last rejection unless the event has one.
+    /// Stores `event`. If a row already exists at its place, only these parts of it change:
+    ///
+    /// - A halted row takes the event's route and state.
+    /// - A parked row becomes dead or skipped if the event is.
+    /// - The row's record of failed deliveries (`refusal`) is replaced if the event has one.
     fn park(&mut self, event: &ParkedEvent) {
         let row = self.rows.entry(event.place).or_insert_with(|| event.clone());
         match (row.state, event.state) {
@@ -191,6 +194,7 @@ impl MemoryStore {
     /// parked for that destination, without a key.
     fn make_dead_letter(&mut self, place: Place, rejection: &Refusal) {
         let Some(row) = self.record_rejection(place, rejection) else { return };
+        // `letter` is the message for the dead-letter destination, if one has yet to be delivered.
         match &rejection.letter {
             Some(letter) => {
                 row.key = None;
@@ -223,8 +227,8 @@ impl MemoryStore {
         skipped_places
     }
 
-    /// Parks the dead and skipped rows again that `filter` names by ID. Returns the first place of each queue that has a
-    /// matching row.
+    /// Returns dead and skipped rows to the state `Parked`, if `filter` names them by ID. The result is the first place of each queue
+    /// that has a matching row.
     fn retry(&mut self, filter: &ParkedFilter) -> Vec<Place> {
         for row in
             self.rows.values_mut().filter(|row| !is_waiting(row) && filter.ids.contains(&row.id))
@@ -293,7 +297,8 @@ pub fn receipt_key(id: usize) -> ReceiptKey {
     ReceiptKey::new(id.to_string().as_bytes(), created_at)
 }
 
-/// Returns whether `job` commits a write. A retry does only if it names IDs, whose rows it may have to park again.
+/// Returns whether `job` commits a write. An operator's retry writes only if it names event IDs, because only then does it return dead
+/// or skipped rows to the state `Parked`.
 pub fn is_write(job: &StoreJob) -> bool {
     match job {
         StoreJob::Load(..)

@@ -8,6 +8,7 @@
 //!
 //! `Refresh` makes the relay reread the store, and `Takeover` freezes it while another process takes over. The setting
 //! `SmallWindow` limits the window to four events, and `Refused` sets the routes' policy for rejected events.
+//! `RunSource` and `RunStore` let only that component work, and `ExpectInFlight` asserts how many messages the client has.
 
 #![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
 
@@ -16,7 +17,8 @@ use crate::checks::Check;
 use crate::regressions::replay;
 use crate::world;
 
-/// Kafka goes down with events in its client, and they are parked because the window is half full.
+/// Delivers one event, and then gives the client two more while Kafka is down. They fill half of the small window, at which point the
+/// relay parks waiting events without delay. Each wait of 250 ms is one tick of the core's timer.
 #[rustfmt::skip]
 const PARK_WHILE_KAFKA_IS_DOWN: &[Action] = &[
     Insert(0, 0, Valid), Run, Run, Run, BrokerDown(Kafka), Insert(0, 0, Valid), Insert(0, 0, Valid), RunSource,

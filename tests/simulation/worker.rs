@@ -5,7 +5,7 @@
 //! | `Complete` | The job succeeds |
 //! | `Failed` | The job fails without an effect |
 //! | `Uncertain` | The job commits, but its result is lost |
-//! | `Partial` | A load returns only one event, and parking does not find the outbox rows of oversized events |
+//! | `Partial` | Reading parked events returns only one. Parking omits oversized events, as if their outbox rows were deleted |
 //! | `OmitsFirst` | Parking leaves out its first event |
 //!
 //! The `World` is the simulation's shared state: the store, the `facts` that the checks know about each event, and the
@@ -67,6 +67,7 @@ impl Worker {
         if execution != Execution::Failed {
             answer = world.store.execute(self.lease, &job, &mut world.wal);
             if world.store.is_held_by(self.lease) {
+                // Update the checks' facts with what the job has done to the store.
                 world.observe_job(&job);
             }
         }
@@ -80,8 +81,8 @@ impl Worker {
             execution == Execution::Uncertain && is_write(&job),
         );
 
-        // The lost answer of a skip would have warned the operator that a broker may have the events. The operator may retry
-        // them, so the checks must tolerate duplicates.
+        // The answer to a skip warns the operator if a broker may already have the events. Here that answer is lost, so the operator
+        // may retry events that were delivered, and the checks must tolerate their duplicates.
         if let (Execution::Uncertain, StoreJob::ApplyRequest(ParkedRequest::Skip { filter, .. })) =
             (execution, &job)
         {
@@ -99,6 +100,7 @@ impl Worker {
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),
             (_, StoreJob::Load(..)) => Some(StoreAnswer::Loaded(Err(failure()))),
             (_, StoreJob::ApplyRequest(_)) => Some(StoreAnswer::RequestApplied(Err(failure()))),
+            // Parking with an unknown outcome is retried, and so is any unsuccessful removal or write of receipts (`Record`).
             (_, StoreJob::Park(_) | StoreJob::Remove(..) | StoreJob::Record(_)) => {
                 self.is_retrying = true;
                 self.jobs.push_front(job);

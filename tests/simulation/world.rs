@@ -31,7 +31,8 @@ use crate::source::Wal;
 use crate::store::MemoryStore;
 
 /// The actions that the drain repeats until nothing is left to do. `Heal` ends all faults, and `Run` lets the source, the
-/// sinks and the store answer. The wait, in milliseconds, is the longest backoff.
+/// sinks and the store answer. The wait, in milliseconds, is the longest backoff. Finally, an operator skips the events that can
+/// never be delivered.
 const DRAIN_ROUND: [Action; 7] = [
     Action::Heal,
     Action::Run,
@@ -41,7 +42,7 @@ const DRAIN_ROUND: [Action; 7] = [
     Action::Run,
     Action::SkipUndeliverable,
 ];
-/// The limit on the rounds of a drain. It is high because a round delivers only one event under a rate limit.
+/// The limit on the rounds of a drain. It is high because, if the history sets `max_rate`, each round may deliver only one event.
 const MAX_DRAIN_ROUNDS: usize = 500;
 
 /// The simulated clock, database and brokers, and what the checks have recorded about them.
@@ -58,6 +59,7 @@ pub struct World<'h> {
     pub abandoned_keys: BTreeSet<AbandonedKey>,
     /// The brokers' current state and faults.
     pub conditions: Conditions,
+    /// How the history has changed the sink names, routes and ordering key so far.
     pub routing: Routing,
     /// What the brokers have stored, in order.
     pub messages: Vec<Message>,
@@ -102,7 +104,8 @@ pub fn run_verbose(history: &History) -> Checked<Summary> {
 fn simulate(history: &History, prints_trace: bool) -> Checked<Summary> {
     let run = || {
         let mut world = World::new(history, prints_trace);
-        // The slot starts after a first record, because a backfill needs the LSN below the slot's.
+        // A simulated backfill places its events at the LSN just below the slot's, so the slot must not start at 0. `advance` appends an
+        // empty transaction, and returns the position after it.
         world.wal.slot = world.wal.advance();
         // Start a new relay process whenever one stops or crashes.
         while world.run_process()? != Exit::Drained {}
@@ -161,6 +164,7 @@ impl<'h> World<'h> {
             let sink: Sink = Box::new(client.clone());
             let SharedClient(client_state) = client;
             let mailbox = client_state.lock().mailbox.clone();
+            // Only Kafka's client has this kind of lane limit, and only its sink uses adaptive batching.
             let is_kafka = sink.lane_limit() == LaneLimit::SlowStart;
             dispatch.add_sink(
                 name.to_owned(),
@@ -174,6 +178,7 @@ impl<'h> World<'h> {
             }
         }
 
+        // With a simulated schema registry, the routes validate payloads against the versions that this process has loaded.
         let mut schema = LoadedSchema::new(self.now.instant);
         let config = match self.has_setting(Setting::Registry) {
             true => schema.attach(&self.config).into(),
@@ -185,8 +190,8 @@ impl<'h> World<'h> {
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
-            // Queries cannot see a commit that waits for a synchronous standby. A resend waits for such commits only if its own
-            // session has streamed them, so all earlier ones become visible now.
+            // A commit that waits for a synchronous standby is streamed, but is invisible to queries. A resend guards against that only
+            // for the commits that its own session has streamed. The model therefore makes all earlier commits visible at this point.
             self.wal.reveal_commits();
             self.prepare_store();
             self.message_count_at_session_start = self.messages.len();
@@ -200,7 +205,7 @@ impl<'h> World<'h> {
                 Exit::Reconnect(_) if self.wal.table_read.is_some() => self.wal.slot,
                 Exit::Reconnect(position) => position,
                 Exit::Reopen => {
-                    // The next session starts at the slot, so changed partition counts can take effect.
+                    // New Kafka partitions move keys to other lanes, so they take effect only here, between two sessions.
                     pipeline.dispatch.apply_new_lanes();
                     self.wal.slot
                 }
@@ -218,7 +223,7 @@ impl<'h> World<'h> {
         self.routing.apply(edit);
         self.resend_facts.was_reconfigured = true;
         self.config = fixtures::config_with_routing(&self.history.settings, self.routing);
-        // Any event, however old, may have lost its route.
+        // Any event, however old, may have lost its route, so the checks update their facts about all events.
         let first_event_id = 0;
         self.observe_routes(first_event_id);
     }

@@ -23,7 +23,7 @@ pub struct Surveys(Vec<Job>);
 /// The survey of one table.
 struct Job {
     request: SurveyRequest,
-    /// The table's progress when the survey began. It replaces the request's SQL condition for unprocessed rows.
+    /// The table's progress when the survey began. The model finds the unprocessed rows with it, because it cannot run the request's SQL.
     progress: Progress,
     survey: Survey,
     outcome: SurveyOutcome,
@@ -64,6 +64,7 @@ impl Surveys {
             let table = &job.request.table;
             let now = world.now.instant;
             let id = TableId::from_oid(table.oid);
+            // This is the table as the catalog has it now. A rename would make the survey's real queries fail.
             let current = id.describe(world.server.data.tables[id as usize]);
             job.outcome = if is_same_server && current.name == table.name {
                 job.step(world)
@@ -95,8 +96,9 @@ impl Job {
         match self.survey.step(world.now.instant, &self.request, &server.writers()) {
             SurveyStep::Wait(outcome) => outcome,
             SurveyStep::Measure => {
-                // A row without an `xid` may be an old one that was rewritten. The later rows of its key must then
-                // follow it, so the range extends to the end of the table.
+                // A row whose `xid` column is NULL is judged by its `xmin`, so a table rewrite makes it look unprocessed even if it was
+                // delivered long ago. If it is sent again, the later rows of its key must follow, or consumers would be left with an
+                // old event. The range then extends to the table's last row.
                 let repeats_keys = self.request.may_repeat_keys()
                     && rows.iter().any(|it| server.rows[*it].kind == RowKind::WithoutXid);
                 let last = if repeats_keys {
@@ -108,17 +110,19 @@ impl Job {
                     rows.first().zip(last).map(|(first, last)| (*first as i64, last as i64));
                 self.survey.on_measured(BackfillTarget {
                     range: if id.has_order_column() { range } else { None },
-                    // These are rows to send that have no value in an order column.
+                    // Without an order column, no range can describe the rows, so this flag says that there are some to send.
                     has_unordered: !id.has_order_column() && !rows.is_empty(),
                     // Every transaction that can have inserted a row within the range precedes this ID.
                     writers_before: progress.snapshot.xmax,
                     progress,
                     repeats_keys,
-                    // The model omits the row count for progress reports, and the rows that are left out because of their status.
+                    // `rows` is only a count for progress reports. `leftovers` applies only to a status column, which is not modeled.
                     rows: None,
                     leftovers: None,
                 })
             }
+            // The digests are hashes by which the rows are recognized in the stream. All of them were committed before `end`, so with
+            // no rows there is no position to wait for.
             SurveyStep::Inventory => SurveyOutcome::Inventory {
                 progress,
                 end: if rows.is_empty() { Lsn::ZERO } else { server.wal_end() },

@@ -36,7 +36,8 @@ use crate::sinks::{Conditions, SharedClient};
 const DRAIN_ROUND: [Action; 4] = [Action::Heal, Action::Run, Action::Wait(600_000), Action::Run];
 const MAX_DRAIN_ROUNDS: usize = 40;
 
-// These tell `Server::alter` whether a DDL statement conflicts with the table's open writers.
+// These tell `Server::alter` whether a DDL statement conflicts with the table's open writers, in which case it does nothing.
+// `alter` passes the table's definition and the statement's serial number to a closure, and returns whether the table has changed.
 const EXCLUSIVE_LOCK: bool = true;
 const NO_EXCLUSIVE_LOCK: bool = false;
 
@@ -57,7 +58,7 @@ pub struct World<'h> {
     /// The walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Parked events survive a
     /// failover only then, so it is set for histories with poison events.
     pub is_synchronized: bool,
-    /// The slot may be at a position that the stored state cannot explain.
+    /// The slot was replaced, moved or invalidated, or the server has failed over. Only then may the relay distrust the slot's position.
     pub was_slot_disturbed: bool,
     /// A failover has lost WAL records.
     pub has_lost_commits: bool,
@@ -83,9 +84,9 @@ pub struct World<'h> {
 /// What a process keeps between its sessions.
 #[derive(Default)]
 pub struct Process {
-    /// The digests of the events that its consecutive sessions have backfilled, which the slot may deliver again.
+    /// The hashes of the events that its consecutive sessions have backfilled, by which it recognizes them if the slot repeats them.
     pub backfilled_digests: VecDeque<u64>,
-    /// The fencing epoch and the server run of its last session.
+    /// The fencing epoch of its last session, and the run of the server (the period between two restarts) in which that took place.
     pub last_session: Option<(u32, ServerRun)>,
     pub resume: Option<Resume>,
 }
@@ -232,6 +233,7 @@ impl<'h> World<'h> {
                 let rows: Vec<_> = TableId::ALL.iter().flat_map(|it| server.visible(*it)).collect();
                 if let Some((id, _)) = nth_wrapping(rows.into_iter().rev(), nth) {
                     server.execute(Change::Delete(id));
+                    // A backfill cannot read a deleted row, so the checks allow later rows to overtake it.
                     self.facts[id].is_unordered = true;
                 }
             }
@@ -263,6 +265,7 @@ impl<'h> World<'h> {
                 server.restart(server.wal.len());
             }
             Action::Failover(lag, has_slot) => {
+                // The standby lacks the last `lag` WAL records, except for those that are known to be replicated.
                 let records = server.wal.len().saturating_sub(lag).max(server.replicated_records);
                 if records < server.wal.len() {
                     self.has_lost_commits = true;
@@ -274,6 +277,7 @@ impl<'h> World<'h> {
                 server.restart(records);
                 // The standby may have the slot's position, but not the checkpoint that stores it.
                 self.was_slot_disturbed = true;
+                // A pending switch to polling is no longer expected to stream up to a position of the old primary.
                 self.polls_from = Lsn::ZERO;
             }
             Action::Restore => {
@@ -347,7 +351,8 @@ impl<'h> World<'h> {
     /// Returns the stored state as every command reads it: without its progress if it was restored from a dump.
     pub fn stored_state(&self) -> State {
         let state = &self.server.data.state;
-        if State::is_trusted(!self.server.data.is_restored) {
+        let is_original_database = !self.server.data.is_restored;
+        if State::is_trusted(is_original_database) {
             state.clone()
         } else {
             state.for_logical_copy(&self.catalog(state))
@@ -387,12 +392,14 @@ impl<'h> World<'h> {
         let was_lost = self.server.slot_positions.is_empty();
         self.settings.polls = false;
         state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
-        // The slot may repeat rows that are read from the tables, up to a position that is not known yet.
+        // The new slot may repeat rows that a backfill reads. `u64::MAX` says that the end of this overlap is not known yet.
         state.checkpoint.overlap_until = Lsn::new(u64::MAX);
         self.prepare_receipts(&mut state);
+        // The state is written twice: before the slot is created, and then with the new slot's position.
         self.take_over(state.clone());
         state.attach_slot(self.server.create_slot());
         self.take_over(state);
+        // A lost slot may have missed any row. A slot that was dropped for polling must have delivered the rows before the switch.
         self.record_rows_missed_by_slot_from(if was_lost { Lsn::ZERO } else { self.polls_from });
         self.coverage.record(Reached::NewSlot);
     }

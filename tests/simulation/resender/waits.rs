@@ -46,8 +46,9 @@ impl Session<'_, '_> {
     /// Starts a wait, which ends immediately if its condition already holds.
     pub(super) fn begin_wait(&mut self, awaited: Awaited) -> Checked<bool> {
         if let Awaited::Visibility { xids, .. } = &awaited {
-            // Backfilled rows have this ID, which never becomes visible. A simulated backfill ends anyway, but a real
-            // polling session would wait forever.
+            // The model gives backfilled rows a transaction ID of another server, as after a restore, which never becomes visible.
+            // A real relay that polls such rows would wait forever. The simulation would not hang, because the end of its backfill
+            // starts a new session, so it has to detect this wait explicitly.
             let is_endless = xids.contains(&FOREIGN_XID);
             // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
@@ -71,7 +72,7 @@ impl Session<'_, '_> {
             Awaited::Visibility { .. } => Reached::ResendAwaitedVisibility,
             Awaited::Backlog { .. } => Reached::ResendAwaitedBacklog,
         };
-        // Count the situation, so that the simulation can show that its histories reach it.
+        // Count this kind of wait, so that the test can assert that its random runs exercise both kinds.
         self.world.coverage.record(situation);
 
         if now < pending.deadline {
@@ -88,7 +89,7 @@ impl Session<'_, '_> {
         result: Listing,
         awaits_backlog: bool,
     ) -> Checked<bool> {
-        // Handwritten histories use this setting to skip the wait, so that live and resent events mix.
+        // Scripted tests use this setting to skip the wait, so that first deliveries and resent events mix.
         if !awaits_backlog || self.world.has_setting(Setting::ResendDuringBacklog) {
             self.return_listing(result);
             return Ok(true);

@@ -59,7 +59,7 @@ impl Session<'_, '_> {
             self.apply(Action::Run)?;
             self.wait(ROUND_DURATION)?;
         }
-        // The session has ended if the relay noticed a partition that an earlier action had added.
+        // An earlier action may have added a Kafka partition. The relay ends its session to adopt that, and nothing can then be checked.
         if !self.core.is_running() {
             return Ok(false);
         }
@@ -73,15 +73,18 @@ impl Session<'_, '_> {
     }
 
     /// Continues [`Self::run_outage`] with unrelated WAL that exceeds the WAL budget. The relay must then park the events
-    /// and confirm them, unless its policy is to halt, its store is too small, or it is looking ahead.
+    /// and confirm them, unless its policy is to halt, its store is too small, or a lookahead is probing the destinations behind a full
+    /// window. A lookahead discards the events that it reads, so this session cannot confirm them.
     pub(super) fn run_long_outage(&mut self, broker: Broker, events: u8, is_down: bool) -> Checked {
         if !self.run_outage(broker, events, is_down)? {
             return Ok(());
         }
 
-        // Parked events are capped at a tenth of the WAL written during the outage. One budget's worth of WAL allows one
-        // event, but the earlier events of its key must be parked too when their sink returns them. A hundred budgets allow
-        // all events.
+        // Parking writes WAL itself, so the relay limits it to a tenth of the WAL that was written during the outage.
+        //
+        // - A tenth of `WAL_BUDGET` is enough for one event. To keep their order, the earlier events of its key must be parked with it,
+        //   so at most the events of one key are parked.
+        // - A hundred times as much WAL is enough for all events.
         let events_per_key = usize::from(events.div_ceil(KEY_COUNT));
         for (wal_bytes, max_parked) in
             [(WAL_BUDGET, events_per_key), (100 * WAL_BUDGET, usize::MAX)]
@@ -123,7 +126,8 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether the relay has no work left and no fault is active.
+    /// Returns whether the relay has no work left and no fault is active. That includes that no other process has taken over, that the
+    /// stream has read every event, and that no backfill (`table_read`) is running.
     pub(super) fn is_idle_and_healthy(&self) -> bool {
         let world = &*self.world;
         self.unfinished_work().is_none()

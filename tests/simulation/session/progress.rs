@@ -3,6 +3,7 @@
 //!
 //! The checks at the end of a simulation cannot see either fault, because both disappear once the backlog is delivered.
 //! Time is counted in *rounds*. In one round, the source, each sink and the store answer once.
+//! `ensure!` returns a violation of the kind that it names first, unless its condition holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

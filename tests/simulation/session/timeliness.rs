@@ -60,6 +60,8 @@ impl Session<'_, '_> {
         let window = self.world.config.source.limits().window_events;
         let excess_events = 8;
         self.commit_events_for_keys(vec![NO_KEY; window + excess_events], topic);
+        // The first healthy event waits until the hanging requests time out, plus a margin in which the relay opens the circuit breaker
+        // and frees the window. From then on, a further event for the hanging topic must not delay the others.
         for (topic_offset, max_delay) in
             [(1, RESPONSE_TIMEOUT + 10 * SECOND), (2, SECOND), (3, SECOND)]
         {
@@ -83,10 +85,12 @@ impl Session<'_, '_> {
 
         let SharedClient(client_state) = &self.clients[Broker::of_topic(topic) as usize];
         let requests = client_state.lock().requests;
-        // The relay's adaptive request limit may take up to 80 more requests to find the destination's rate.
+        let allowed_retries = count / 2;
+        // The relay adapts its number of concurrent requests by trial and error, for which it gets this fixed allowance.
+        let allowed_probing_requests = 80;
         ensure!(
             Timeliness,
-            requests <= count * 3 / 2 + 80,
+            requests <= count + allowed_retries + allowed_probing_requests,
             "{count} events took {requests} requests"
         );
         Ok(())
@@ -95,7 +99,7 @@ impl Session<'_, '_> {
     /// Makes the webhook fail for three keys. Another key must stay timely, and the failing retries must not be mistaken
     /// for an outage.
     fn check_failing_keys(&mut self, topic: Topic) -> Checked {
-        // With Kafka down, only the webhook can show the relay that there is no outage.
+        // The relay assumes an outage only if no destination works. Kafka goes down so that this decision depends on the webhook alone.
         self.apply(Action::BrokerDown(Broker::Kafka))?;
         // Keys from 5 up fail, and keys 5, 6 and 7 get one event each.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(5)))?;
@@ -111,9 +115,10 @@ impl Session<'_, '_> {
             // The relay has two rounds to learn that only some keys fail.
             ensure!(Timeliness, round < 2 || !self.is_blocked(), "a key's repeats are an outage");
         }
+        // The failing events must be parked by now, so that the confirmed position has passed every event.
         self.expect_confirmed()?;
 
-        // Key 5 recovers. Its event must be retried within about half a minute, although the other two still fail.
+        // Key 5 recovers. Its event must be retried within a backoff of 30 s and a small margin, although the other two keys still fail.
         self.apply(Action::Degrade(topic, Degradation::FailsKeys(6)))?;
         self.expect_written(event_of_key_5, 32 * SECOND, SECOND)
     }
@@ -146,7 +151,7 @@ impl Session<'_, '_> {
     /// Advances the clock by `step`, and lets the source, the sinks and the store answer twice.
     fn advance_and_run(&mut self, step: Duration) -> Checked {
         self.wait(step)?;
-        // A wait that is shorter than a tick does not tick the core.
+        // `wait` sends the core its periodic `Tick` only for a step of at least `TICK_INTERVAL`, so shorter steps send it here.
         if step < TICK_INTERVAL {
             self.step(Input::Tick(Health::default()))?;
         }

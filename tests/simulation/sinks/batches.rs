@@ -11,11 +11,13 @@
 //!    └── retriable error ─┘
 //! ```
 //!
-//! A parameter `nth` selects the partition of one of the eligible batches, modulo their number.
+//! A parameter `nth` is an index into the batches to which an action can apply, and wraps around. The action then applies to the
+//! oldest such batch of the same partition.
 //!
 //! `Client` is the simulated sink. Its `conditions` are the injected faults, and its `observations` go to the simulation's
 //! checks, where `Reached` counts a situation for coverage. `reset` replaces the producer, which loses everything in
 //! flight. The relay then sends it again, with `Pace::SlowStart` one event per lane until the first acknowledgement.
+//! The observation `Abandoned` says that the outcome of an attempt was lost, so that the checks allow a duplicate.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -35,7 +37,8 @@ const MINUTE_MS: i64 = 60_000;
 /// The broker's `producer.id.expiration.ms`, unless the simulation's settings override it.
 const DEFAULT_EXPIRY_MINUTES: u32 = 120;
 const BATCH_LIMIT: BatchLimit = BatchLimit { records: 2, bytes: usize::MAX };
-/// The offset with which librdkafka reports a failed batch once a later one has succeeded.
+/// librdkafka's value for an unknown offset. When a batch succeeds, librdkafka infers that the partition's earlier, failed batches were
+/// written too, and reports them as delivered with this offset.
 const INFERRED_OFFSET: i64 = -1001;
 
 /// One producer, and what the broker knows about it.
@@ -54,8 +57,8 @@ pub(super) struct Producer {
     /// The offset of each partition's next record.
     end_offsets: BTreeMap<Lane, i64>,
     was_evicted: bool,
-    /// Whether an earlier producer of this sink was evicted. The checks tolerate reordered events only after the first
-    /// eviction, because the sink must learn from it.
+    /// Whether an earlier producer of this sink was evicted. The checks tolerate reordered events only from the first evicted producer.
+    /// After that, the sink knows that the broker can forget it, and must no longer rely on the broker to keep batches in order.
     was_predecessor_evicted: bool,
 }
 
@@ -179,6 +182,7 @@ impl Client {
         let batches = &self.producer.batches;
         let candidates = batches.iter().filter(|batch| {
             let first_message = &self.in_flight[self.in_flight_index(batch.ids[0])];
+            // A message is delayed while its topic hangs or is slow.
             is_wanted(batch.state) && !self.is_delayed(first_message)
         });
         let lane = nth_wrapping(candidates, nth)?.lane;
@@ -267,7 +271,8 @@ impl Client {
         self.producer.broker_states.insert(batch.lane, state);
     }
 
-    /// Reports the batch as delivered, and before it the earlier ones of its partition, like `rd_kafka_dr_implicit_ack`.
+    /// Reports the batch as delivered. Like librdkafka, it first reports the earlier batches of its partition as implicitly acknowledged.
+    /// If the sink does not accept one of these reports as proof of delivery, it replaces the producer.
     fn report_success(&mut self, index: usize) {
         let RecordBatch { lane, ids, base_offset, .. } = self.producer.batches.remove(index);
         let base_offset = base_offset.expect("a successful batch was appended");

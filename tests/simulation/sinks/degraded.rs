@@ -21,7 +21,7 @@ const SLOW_RESPONSE_DELAY: Duration = Duration::from_secs(2);
 const THROTTLED_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a partition hangs before Kafka's sink reports it as stalled.
 const KAFKA_STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a partition hangs before Kafka's sink replaces its producer, even if the window has room.
+/// How long a partition hangs before Kafka's sink replaces its producer unprompted. The core can ask for that sooner, to free its window.
 const KAFKA_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
@@ -34,6 +34,7 @@ impl Client {
 
         let failure = self.with_sink_scope(Failure::transient("no response").unacknowledged());
         if self.broker == Broker::Kafka {
+            // The model of Kafka's record batches has a clock of its own.
             self.age_batches(duration);
             let stalled =
                 self.in_flight.iter().filter(|it| self.has_hung_for(it, KAFKA_STALL_TIMEOUT));
@@ -62,6 +63,7 @@ impl Client {
         if self.broker == Broker::Kafka
             && self.in_flight.iter().any(|it| self.has_hung_for(it, timeout))
         {
+            // This loses all messages in flight. The relay sends them again, at first one per lane.
             self.reset(Pace::SlowStart);
         }
     }
@@ -119,6 +121,7 @@ impl Client {
         self.is_hanging(in_flight) && in_flight.age >= duration
     }
 
+    /// Returns how the message's destination misbehaves, if it does. A dead letter has no `topic`, and its destination is never degraded.
     fn degradation(&self, message: &Message) -> Option<Degradation> {
         self.conditions.degraded[message.topic?]
     }
