@@ -55,7 +55,7 @@ pub struct UnaccountedRow {
     pub table: String,
     pub id: String,
     /// The *signature* of the table's ID column when the row was found, which is a description of the column rather than its name.
-    /// It changes if the column is converted or replaced. IDs may then be printed differently, so that `id` no longer finds the row.
+    /// It changes with any migration after which IDs may be printed differently, so that `id` may no longer find the row.
     #[serde(skip)]
     pub id_column: String,
     pub created_at: Option<Timestamp>,
