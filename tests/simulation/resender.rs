@@ -212,7 +212,7 @@ impl Session<'_, '_> {
                 let layout = TableLayout {
                     oid: 1,
                     name,
-                    // The machine compares this text to detect a changed ordering key, so any value that differs between the two keys works.
+                    // The machine compares this text to detect a changed ordering key, so it only has to differ between the two keys.
                     signature: world.routing.has_short_key.to_string(),
                 };
                 // The first argument identifies the database in which the OID is valid.
