@@ -178,7 +178,7 @@ pub trait SinkClient: Debug + Send + Sync {
     fn set_unconfirmed_age(&mut self, _age: Duration) {}
 
     /// Returns the topics whose partition count has changed recently, so that keys have moved.
-    fn changed_topics(&self) -> Vec<String> {
+    fn recently_repartitioned_topics(&self) -> Vec<String> {
         Vec::new()
     }
 

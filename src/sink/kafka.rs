@@ -290,7 +290,7 @@ impl SinkClient for KafkaSink {
     }
 
     /// Returns the topics whose partition count has changed recently, for the relay's status.
-    fn changed_topics(&self) -> Vec<String> {
+    fn recently_repartitioned_topics(&self) -> Vec<String> {
         let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
         let topics = self.topics.list.iter();
         let changed = topics.filter(|topic| topic.lock().count_changed_at.is_some_and(is_recent));

@@ -56,7 +56,7 @@ impl LoginHistory {
     }
 
     /// Records a rejected password, and returns whether that may be a rotation in progress.
-    pub(super) fn may_be_rotating(&self) -> bool {
+    pub(super) fn record_rejection_and_check_rotation(&self) -> bool {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
         let has_logged_in = self.last_server().is_some();
         // `sabotage::max_wait` is a limit with which tests shorten long waits. It has no effect in production.
@@ -71,11 +71,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_password_that_has_worked_is_retried_and_only_for_a_while() {
         let history = LoginHistory::default();
-        assert!(!history.may_be_rotating());
+        assert!(!history.record_rejection_and_check_rotation());
         let port = 1;
         history.record_login((Host::Tcp("db".into()), port));
-        assert!(history.may_be_rotating());
+        assert!(history.record_rejection_and_check_rotation());
         tokio::time::advance(PASSWORD_ROTATION_GRACE).await;
-        assert!(!history.may_be_rotating());
+        assert!(!history.record_rejection_and_check_rotation());
     }
 }

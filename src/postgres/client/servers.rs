@@ -147,7 +147,7 @@ impl Servers {
             .is_some_and(|source| !matches!(source, PasswordSource::Fixed(_)));
         if failure.error_code() == Some(WRONG_PASSWORD)
             && can_password_change
-            && server.history.may_be_rotating()
+            && server.history.record_rejection_and_check_rotation()
         {
             return Err(Failure::transient("the password may be rotating").cause(failure));
         }

@@ -158,7 +158,7 @@ impl SizeLimit {
 
     /// Handles an operator's request to retry, before which the operator may have raised the limit. Events that the cached
     /// limit would reject are sent to the broker again, and the backoff for large events ends.
-    pub(super) fn distrust(&mut self) {
+    pub(super) fn on_retry_request(&mut self) {
         // A limit that no event has exceeded is not the reason for the retry, so it stays trusted.
         self.may_be_outdated = self.exceeded_at.is_some();
         self.large_event_stalled_at = None;
@@ -288,7 +288,7 @@ mod tests {
         );
 
         // After an operator's retry, the event is sent until the settings have been read again.
-        limit.distrust();
+        limit.on_retry_request();
         assert_eq!(
             limit.check_event(2001, UNCOMPRESSED, now),
             SizeVerdict::Fits,
@@ -325,7 +325,7 @@ mod tests {
             ),
             SizeVerdict::Fits
         );
-        limit.distrust();
+        limit.on_retry_request();
         assert_eq!(
             limit.check_event(EVENT_HUBS_MAX_REQUEST_BYTES, UNCOMPRESSED, now),
             SizeVerdict::Fits,

@@ -94,7 +94,7 @@ impl TopicState {
     /// size and timestamp limits stop rejecting events, because the operator may have raised them.
     pub(super) fn on_retry_request(&mut self, now: Instant) {
         self.tracker.end_backoff(now);
-        self.size_limit.distrust();
+        self.size_limit.on_retry_request();
         self.timestamp_limit = None;
     }
 

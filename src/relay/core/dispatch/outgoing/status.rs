@@ -86,7 +86,7 @@ impl SinkDispatcher {
             blocked: self.blocked.list(),
             delivered: self.metrics.delivered.get(),
             // These are the topics whose partition count has changed recently.
-            changed_topics: self.sink.changed_topics(),
+            changed_topics: self.sink.recently_repartitioned_topics(),
             // These topics were recently recreated or truncated, and so have lost records.
             recreated_topics: self.sink.recreated_topics(),
             ..SinkStatus::default()
