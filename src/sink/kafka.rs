@@ -34,7 +34,7 @@
 //! | `expiry_reader` | Reading `producer.id.expiration.ms`, after which a broker forgets a producer's sequence numbers |
 //! | `failures` | Finding the event or topic that made deliveries fail |
 //! | `health` | Whether the cluster is reachable, and whether a partition hangs or is only slow |
-//! | `held` | The record of an event that `pipelining` holds back |
+//! | `held` | The Kafka record of an event that `pipelining` holds back, until it may be given to a producer |
 //! | `identity` | The cluster's ID, as receipts store it |
 //! | `inspector` | Running lookups on another thread, because they can be slow |
 //! | `log` | Reading records back from topics, for `pgoutbox verify` and `pgoutbox trace` |
@@ -202,6 +202,7 @@ impl KafkaSink {
         // After a broker has rejected a whole batch, its events are *suspects*: they are retried one at a time to find the
         // cause. If this event is a suspect, it now has its outcome, so that search must no longer wait for it.
         self.shared.suspects.lock().remove(&id);
+        // `enqueue` declines all events until the relay has taken these reports, so `Room` tells the relay to offer them again.
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
         let rejection_report = &mut self.rejection_report;
         self.shared.mailbox.put_all_numbered(reports, |number| *rejection_report = number);
@@ -229,6 +230,7 @@ impl KafkaSink {
         self.record_use(topic, &mut state);
         // Until the relay has taken the announcement of a new partition count, `lane` may be based on the old one.
         let is_announced = state.announced_count(self.shared.mailbox.reports_taken()).is_some();
+        // A topic that was retired awaits a lookup before it accepts events again.
         let must_wait = state.awaits_lookup() || !is_announced;
         drop(state);
 
@@ -278,8 +280,8 @@ impl SinkClient for KafkaSink {
         (partition::lane(topic.index, partition), is_open)
     }
 
-    /// Records the age of the relay's oldest unconfirmed event. That period does not count as a topic's idle time, because
-    /// its events would be sent again if the session ended now.
+    /// Records the age of the relay's oldest unconfirmed event. If the session ended now, every event since that one would be sent again,
+    /// and would need its topic. The time since that event therefore does not count as idle time for any topic.
     fn set_unconfirmed_age(&mut self, age: Duration) {
         *self.shared.unconfirmed_age.lock() = age;
     }
@@ -321,7 +323,7 @@ impl SinkClient for KafkaSink {
     /// Gives one event to a producer, which copies it. An event that the broker would certainly reject is rejected locally, even
     /// if earlier events of its lane are still in flight.
     ///
-    /// Returns `false` if the event is declined for now, so that the relay must offer it again.
+    /// Returns `true` if the event was queued or rejected, and `false` if it is declined for now, so that the relay must offer it again.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // The relay does not know yet of the last local rejection. This event may have the same key as the rejected one, and
         // would then overtake it.

@@ -49,7 +49,7 @@ pub struct VerifyReport {
     pub not_read: BTreeMap<String, u64>,
     /// What could not be compared, and why.
     pub notes: Vec<String>,
-    /// How many of the records in `unknown` turned out to have a row, whose receipt led to them. `finish` subtracts them.
+    /// How many of the records in `unknown` belong to a row after all, according to that row's receipt. `finish` subtracts this number.
     #[serde(skip)]
     retracted_unknown: u64,
 }
@@ -125,6 +125,7 @@ impl VerifyReport {
 
     /// Returns the identities of the events whose IDs the report needs, for its examples and fixes.
     pub(super) fn unresolved_identities(&mut self) -> HashSet<u64> {
+        // `scope.listed` has the events that a fix may name individually, by their IDs.
         let mut identities = HashSet::new();
         for deviation in self.failures() {
             identities.extend(deviation.examples.iter().map(|example| example.identity));
@@ -246,7 +247,7 @@ impl VerifyReport {
             Verdict::Deleted => self.absent.deleted += 1,
             Verdict::Compacted => self.absent.compacted += 1,
             Verdict::Found => self.events += 1,
-            // A stale event is passed to this function twice, and the call with its other verdict counts it in `events`.
+            // `Stale` is always an additional verdict. The same event also gets one such as `Found`, and is counted in `events` then.
             Verdict::Stale => self.stale.add_event(event, Some(event.last_offset), partitions),
             Verdict::Missing => {
                 self.missing_causes.add(event.evidence);
@@ -263,6 +264,7 @@ impl VerifyReport {
 }
 
 impl MissingCauses {
+    /// Counts one missing event under the cause that `evidence`, the result of looking up its receipts, points to.
     fn add(&mut self, evidence: Evidence) {
         match evidence {
             Evidence::LostFromTopic => self.lost_from_topic += 1,

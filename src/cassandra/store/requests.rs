@@ -4,7 +4,8 @@
 //! the relay's cursor. A request stays stored when it is finished, and only the relay's [`Progress`] says how far it is.
 //!
 //! An [`Offset`] is a row's time-based UUID, and a [`Cursor`] is a reading position in a topic. Each row of the relay's
-//! [`StatePartition`] has a kind and a name. `compare_and_set` takes those, the expected value and the new one.
+//! [`StatePartition`] has a kind and a name. `compare_and_set` takes the kind, the name, the expected value (`None` if the row must not
+//! exist) and the new value, and returns whether it has written the row.
 
 use std::collections::BTreeMap;
 
@@ -130,6 +131,7 @@ impl ResendRequest {
                 &Self { is_canceled: true, from, ..self.clone() },
             )
             .await?;
+        // A request with an extension has its topics in the extension's row, so that row must go too.
         if is_canceled && force {
             relay.remove(RESEND_KIND, &self.asked_at.to_string()).await?;
         }
@@ -170,7 +172,8 @@ pub async fn unswept_from(
 ) -> Result<Cursor, Failure> {
     let request: Option<SweepRequest> = relay.get(SWEEP_KIND, topic).await?;
     match request {
-        // The relay has not seen this request yet, so its progress does not include the period.
+        // `requested_at` is the `asked_at` of the last request that the relay has taken on. This request is a different one, so
+        // `swept_up_to` does not allow for its period yet.
         Some(request) if request.asked_at != progress.requested_at => {
             Ok(request.from.min(progress.swept_up_to()))
         }

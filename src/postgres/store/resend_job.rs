@@ -5,6 +5,9 @@
 //! A job resends one table after another. It orders the rows by `key`, a hash of the ordering key, and then by `place`, a row's
 //! position within that key. Its progress has two bounds: all rows up to the `cursor` have been sent, and `started` is the last
 //! key of which any event may have been sent.
+//!
+//! A *local* commit is one that does not wait for synchronous standbys. An *earlier release* is an older version of pgoutbox, which may
+//! read or advance the same stored job after a downgrade.
 
 use std::collections::BTreeSet;
 
@@ -101,12 +104,13 @@ pub struct ResendLayout {
     pub routes: Vec<u32>,
     /// If the routes have changed, the hash of the last key whose resend began under the previous ones.
     pub rerouted: Option<i64>,
-    /// The database in which the OIDs are valid.
+    /// Identifies the database to which the OIDs in `table` and `completed_tables` refer. They mean nothing in any other database.
     pub database: String,
     /// The OIDs of the tables that the job has finished.
     pub completed_tables: BTreeSet<u32>,
-    /// The rejected rows beyond the cursor, which a resumed job must not send again. A receiver could accept such a row the second
-    /// time, and then discard the key's later events as duplicates, so that the last event it keeps is an old one.
+    /// The rejected rows beyond the cursor, which a resumed job must not send again. The key's later events may already have been resent.
+    /// If a receiver accepted the row the second time, and discarded the repeats of those later events as duplicates, the last event that
+    /// it kept would be an old one.
     pub rejected: BTreeSet<RejectedRow>,
     /// The ordering key at the cursor, while it is unfinished.
     pub key: Option<IncompleteKey>,
@@ -235,6 +239,7 @@ pub async fn submit_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
 ) -> Result<Option<&'a str>, Failure> {
+    // `INHERITED` keeps the SQL session's own timeouts.
     session.begin(ERROR_CONTEXT, Limits::INHERITED, /* no initial statement */ "").await?;
     for (slot, job) in jobs {
         if !submit(session, slot, job).await? {
@@ -283,7 +288,9 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
 
 /// Saves `job`, if one is given, and applies `edits` to the incomplete keys of the shard set `set`, in one transaction.
 /// Returns the result of [`save`], or `Ended` without a job.
-/// Fails if `holder`, the session's claim to the relay, is outdated. After a failure, drop the SQL session to roll back.
+///
+/// `holder` has the relay's slot and this session's *epoch*, a stored counter that rises with each takeover. The call fails if another
+/// session has taken over. After a failure, drop the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
     holder: &EpochHolder,
@@ -331,7 +338,8 @@ impl JobState {
 /// Returns an SQL condition that any relay's open job has begun to resend `table`, one of its partitions or one of its parents.
 /// A job with `--only` does not count, because it need not complete its keys.
 pub fn is_resending_sql(table: &Table) -> String {
-    // The `CASE` skips the rows named `…/state`, which use the column `resend` for other data. A job counts if:
+    // Besides one row per relay, `pgoutbox.relay` has auxiliary rows whose `slot` ends in `/state`. The `CASE` skips those, because their
+    // column `resend` does not hold a job. A job counts if:
     // - it has not ended, and was not requested with `--only`;
     // - it may have sent an event. `started` is stored as `[table, key]`, and its key is `i64::MIN` until then;
     // - `started` or `cursor` names `table`, or the layout has the OID of `table`, of one of its partitions or of an ancestor.

@@ -74,7 +74,8 @@ pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
-    // This gives the name and the JSON of each document, root first. The argument preprocesses each text, and here leaves it as it is.
+    // `parse_all` returns the name and the JSON of each document, root first. It takes a function that can rewrite each text before
+    // parsing. A JSON Schema needs no rewriting, so that function only copies the text.
     let parsed = texts.parse_all(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
     let documents = index_documents(&parsed);

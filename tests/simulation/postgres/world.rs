@@ -5,6 +5,10 @@
 //!
 //! There are three outbox tables. `Orders` is configured by name. So is `Legacy`, which lacks the columns for an automatic
 //! backfill. `Tenant` matches a configured pattern, and does not exist at first.
+//!
+//! `server.slot_positions` lists every position that the slot has had, and is empty if there is no usable slot. The *epoch* is a counter
+//! in the stored state that each takeover raises. `server.execute(Change::State(state, epoch))` commits a write of that state, and
+//! `prepare_receipts` records in a state from when rows need receipts. The *checks* compare the relay's behavior with its guarantees.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -55,8 +59,8 @@ pub struct World<'h> {
     pub facts: Vec<RowFacts>,
     /// The row that was delivered last, by table OID and key.
     pub last_records: BTreeMap<(u32, Key), RowId>,
-    /// The walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Parked events survive a
-    /// failover only then, so it is set for histories with poison events.
+    /// Whether the walsender sends only what the standby has, as `synchronized_standby_slots` ensures. Parked events survive a failover
+    /// only with that setting. It is therefore on in every history that writes poison events, which get parked.
     pub is_synchronized: bool,
     /// The slot was replaced, moved or invalidated, or the server has failed over. Only then may the relay distrust the slot's position.
     pub was_slot_disturbed: bool,
@@ -163,17 +167,19 @@ impl<'h> World<'h> {
         let mut state = State::default();
         state.checkpoint.position = self.server.create_slot();
         state.reconcile(self.settings.config().source.postgres().unwrap(), &self.catalog(&state));
-        // New tables start pinned, but these are empty and need no backfill.
+        // `reconcile` has registered the tables in the state. New tables start pinned, but these are empty and need no backfill.
         for oid in state.table_oids() {
             state.unpin(oid, &self.server.current_progress());
         }
         self.prepare_receipts(&mut state);
         let epoch = 0;
         self.server.execute(Change::State(state, epoch));
+        // The standby has all of the setup, so no failover can undo it.
         self.server.replicated_records = self.server.wal.len();
     }
 
-    /// Starts a relay process, and opens sessions as its supervisor would, until it ends or the drain is complete.
+    /// Starts a relay process, and opens sessions as its supervisor would. Returns `Exit::Process` when the process ends, or
+    /// `Exit::Drained` when the drain is complete. `Exit::Session` only ends one session, after which the next is opened.
     fn run_process(&mut self) -> Checked<Exit> {
         self.discarded_receipts = DiscardedReceipts::default();
         self.has_discarded_receipts = false;
@@ -230,6 +236,7 @@ impl<'h> World<'h> {
             Action::Rollback(connection) => server.end_transaction(connection, ROLLBACK),
             Action::StartCommit(connection) => server.start_commit(connection),
             Action::Delete(nth) => {
+                // `nth` counts from the end of the visible rows, and wraps around if there are fewer.
                 let rows: Vec<_> = TableId::ALL.iter().flat_map(|it| server.visible(*it)).collect();
                 if let Some((id, _)) = nth_wrapping(rows.into_iter().rev(), nth) {
                     server.execute(Change::Delete(id));
@@ -252,13 +259,15 @@ impl<'h> World<'h> {
             Action::RenameColumn(table) => {
                 _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.lacks_column = !it.lacks_column);
             }
+            // A rewrite gives every row a new `xmin`. Raising `version` only makes `alter` see a changed table.
             Action::Rewrite(table) => {
                 if server.alter(table, EXCLUSIVE_LOCK, |it, _| it.version += 1) {
                     server.execute(Change::Rewrite(table));
                 }
             }
             Action::CrashServer(lost_updates) => {
-                // The slot returns to an earlier position, at most to the one at which it was created.
+                // The slot loses its latest confirmations, but keeps the position at which it was created. The argument of `restart`
+                // is the number of WAL records that survive, which here is all of them.
                 server
                     .slot_positions
                     .truncate(server.slot_positions.len().saturating_sub(lost_updates).max(1));
@@ -275,7 +284,7 @@ impl<'h> World<'h> {
                     server.slot_positions.clear();
                 }
                 server.restart(records);
-                // The standby may have the slot's position, but not the checkpoint that stores it.
+                // The promoted standby's slot can be ahead of its stored state, so the relay may think that another client moved the slot.
                 self.was_slot_disturbed = true;
                 // A pending switch to polling is no longer expected to stream up to a position of the old primary.
                 self.polls_from = Lsn::ZERO;
@@ -300,6 +309,7 @@ impl<'h> World<'h> {
                 return Some(Exit::Process);
             }
             Action::ToggleLegacy => self.settings.omits_legacy = !settings.omits_legacy,
+            // The operator updates the configuration to the name that `Orders` has now.
             Action::FollowRename => {
                 self.settings.lists_new_name =
                     server.data.tables[TableId::Orders as usize].is_renamed;

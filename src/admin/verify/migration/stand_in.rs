@@ -24,6 +24,7 @@ const TIME_OID: u32 = 1083;
 /// has an arbitrary value of the right type.
 pub(super) fn row(shape: &Arc<Shape>, route: &RouteConfig, value: Option<&[u8]>) -> OutboxEvent {
     let column_text = |(index, column): (usize, &Column)| {
+        // This tells whether a route's template is nothing but this column's placeholder, as in `${payload}`.
         let is_named_by = |template: &TemplateText| match &*template.parts {
             [TemplatePart::Placeholder(name, _)] => *name == column.name,
             _ => false,
@@ -53,7 +54,8 @@ pub(super) fn has_same_encoding(theirs: &[u8], ours: &[u8]) -> bool {
     // column's content, and counts as plain.
     let kind = |bytes| match WireFormat::detect(Some(bytes)) {
         quoted @ (WireFormat::JsonString | WireFormat::WithSchema { .. }) => quoted,
-        // Confluent's format is a zero byte and a four-byte ID. Real IDs are small, so a second zero rules out most random bytes.
+        // Confluent's format is a zero byte and a four-byte ID. Real schema IDs are small, so their first byte is zero too.
+        // Requiring both zeros avoids mistaking a binary key, such as a UUID that starts with a zero, for that format.
         WireFormat::Registry if bytes.starts_with(&[0, 0]) => WireFormat::Registry,
         _ => WireFormat::Plain,
     };
@@ -112,6 +114,7 @@ fn recover_payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<V
     let value = envelope
         .and_then(|envelope| Some(envelope.get("payload")?.get().as_bytes()))
         .unwrap_or(value);
+    // This removes the schema wrapper and the string quoting that Debezium's converter may have added.
     let content = strip_json_encoding(value);
     // If the unquoted content is not JSON, the column itself held a JSON string, so keep the quotes.
     let json = || [&*content, value].into_iter().find(|it| is_json(it));
@@ -119,10 +122,11 @@ fn recover_payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<V
         // PostgreSQL prints `jsonb` with a space after each colon and comma.
         types::JSONB => json().map(|json| with_json_spacing(json, b" ")),
         types::JSON => json().map(<[u8]>::to_vec),
-        // The value had quotes or a schema, so `JsonConverter` wrote the bytes as base64. They need not be decoded, because the caller's
-        // arbitrary bytes will have the same encoding.
+        // The value had quotes or a schema, so Kafka Connect's `JsonConverter` wrote the bytes as base64. They need not be decoded: `row`
+        // falls back to arbitrary bytes, which serve equally well, because only encodings are compared.
         types::BYTEA if content.len() != value.len() => None,
         types::BYTEA => {
+            // The value is the column's raw bytes. Write them in PostgreSQL's hex format.
             let nibbles = value.iter().flat_map(|byte| [byte >> 4, byte & 0x0F]);
             let hex_digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
             Some(r"\x".chars().chain(hex_digits).collect::<String>().into_bytes())

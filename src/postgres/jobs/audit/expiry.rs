@@ -8,7 +8,7 @@
 //! for each current table, and remembers a dropped or removed table as *retired*.
 //!
 //! The [`AuditScope`] has the relay's tables and the stored state of each shard. An *unaccounted* row counts as processed, but
-//! has no receipt.
+//! has no receipt. A table's *receipt horizon* is the time before which its rows need no receipt.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -113,6 +113,7 @@ impl Expiry {
             return Ok(());
         }
 
+        // This advances the horizons in one shard's state, and forgets the retired tables to which nothing refers.
         let change = |state: &mut State| {
             for (oid, time) in horizons {
                 state.expire_receipts(*oid, *time);
@@ -123,7 +124,8 @@ impl Expiry {
             let mut changed = state.clone();
             change(&mut changed);
             if changed != *state {
-                // This write does not interrupt the shard's session. It fails if a new session has raised the epoch by taking over.
+                // The *epoch* is a counter in the shard's stored row, which rises whenever a session takes over. This write leaves it
+                // unchanged, so the shard's session continues. The write fails if a takeover has happened since `scope` was read.
                 amend_state(audit.session.get().await?, &stored.row.slot, stored.row.epoch, change)
                     .await?;
             }
@@ -141,6 +143,7 @@ impl Expiry {
         }
 
         for (source, owners) in &self.expired {
+            // An owner's horizon can still be before the cutoff, for example while its scan is unfinished. Receipts after it must stay.
             let before =
                 earliest_horizon(&states, owners).map_or(self.cutoff, |it| it.min(self.cutoff));
             // Receipts are deleted in batches. Sleeping as long as each batch took halves the load on the server.
@@ -171,6 +174,7 @@ impl<'a> ReceiptOwners<'a> {
     fn new(scope: &'a AuditScope) -> Self {
         let mut owners = Self { scope, by_oid: HashMap::new(), by_name: HashMap::new() };
         for (oid, entry) in scope.states().flat_map(|it| &it.registry.tables) {
+            // The members of a partitioned table include its partitions.
             let members = scope.catalog.tables.get(oid).into_iter().flat_map(|it| &it.member_oids);
             for member in members.chain([oid]) {
                 owners.by_oid.entry(*member).or_default().insert(*oid);

@@ -36,9 +36,9 @@ const MAX_SCAN_PAUSE_HOURS: f64 = 6.0;
 
 /// The state that the background audit keeps in memory between rounds.
 pub(super) struct AuditRounds {
-    /// Provides the SQL session, the source's settings, and the audit's stored results.
+    /// Provides the SQL session, the source's settings, and, through `findings()`, access to the audit's stored results.
     pub(super) audit: Audit,
-    /// The unfinished scans, by table OID.
+    /// The unfinished scans, by table OID. In each, `comparison` matches rows with receipts, and `comparison.scan` reads the table.
     running: BTreeMap<u32, TableAudit>,
     /// Identifies the server process on which those scans began. A restart or failover invalidates them.
     server_run: Option<ServerRun>,
@@ -70,10 +70,11 @@ impl AuditRounds {
             self.running.clear();
         }
 
+        // This removes the rows that are accounted for by now from the stored list of unaccounted rows, and returns the rest.
         let unaccounted = self.audit.recheck_unaccounted().await?;
         let scope = self.audit.scope().await?;
         let session = self.audit.session.get().await?;
-        // The current time is taken from the server's clock.
+        // This call only serves to read the server's clock: a receipt horizon taken now has the server's current time.
         let now = current_receipt_horizon(session).await?.time;
         let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &unaccounted).await?;
 
@@ -122,6 +123,7 @@ impl AuditRounds {
             }
 
             self.running.remove(oid);
+            // `finish_scan` sets a pause after the scan of a large table. Only receipts that are due to expire cut that pause short.
             let is_paused = cursor.next_scan.is_some_and(|next_scan| next_scan > *now);
             if cutoff.is_none() && is_paused {
                 continue;
@@ -161,7 +163,8 @@ impl AuditRounds {
                 }
                 Err(failure) => {
                     let table = Arc::clone(&scan.comparison.expected.table);
-                    // `REWRITTEN` means that the table's rows have moved during the scan.
+                    // The scan is abandoned if a retry would fail in the same way, or if the table was rewritten, which moves its rows
+                    // and so invalidates the scan's position.
                     let can_resume =
                         !is_persistent(&failure) && failure.error_code() != Some(REWRITTEN);
                     if can_resume {

@@ -21,7 +21,7 @@ pub(super) struct Link {
     pub(super) report: Mutex<StreamReport>,
     /// Asks the guard to check the catalog and store the progress soon.
     pub(super) routine_check: Notify,
-    /// Asks the guard to do so without delay. Backfill surveys also use it to announce their results.
+    /// Asks the guard to do so without delay. A survey also notifies this when it finishes, so that the guard takes its result.
     pub(super) immediate_check: Arc<Notify>,
     /// The iteration count of the reader's loop, for the liveness probe.
     pub(super) reader_iterations: AtomicU64,
@@ -36,7 +36,8 @@ pub(super) struct Link {
 
     // The guard writes the following fields.
     pub(super) permit: watch::Sender<Arc<Permit>>,
-    /// The end of the WAL and the WAL budget. It is `None` if there is no budget, or no sample yet.
+    /// The end of the WAL, and the *WAL budget*: how much WAL the slot may retain during an outage before the relay parks events.
+    /// This is `None` if there is no budget, or if the guard has not queried the WAL's end yet.
     pub(super) retained_wal: Mutex<Option<RetainedLog>>,
     /// The time of the guard's latest query, if it showed that `silent_walsender` was busy decoding. This extends the reader's timeout.
     pub(super) walsender_busy_at: Mutex<Option<Instant>>,
@@ -50,8 +51,9 @@ pub(super) struct Link {
 
     /// When the server was last reachable. Both the reader and the guard update it.
     pub(super) contact: Mutex<ServerContact>,
-    /// The receipts that could not be written, and whose loss the stored state does not record yet. The reader signals such a loss in
-    /// its tagged positions. This is set when the guard starts, if the session stores state.
+    /// The receipts that could not be written, and whose loss the stored state does not record yet. While there are any, the reader's
+    /// tagged positions are 2 bytes short instead of 1, so that the next process can learn of the loss from the slot. The guard sets this
+    /// field when it starts, if the session stores state.
     pub(super) discarded_receipts: OnceLock<DiscardedReceipts>,
 }
 

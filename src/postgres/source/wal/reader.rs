@@ -11,6 +11,8 @@
 //! | `messages` | `handle_message`, `on_keepalive` and `on_notice` turn the server's messages into changes |
 //! | `status` | `send_status_if_due` sends status updates, and `on_reading_paused` tests a connection that is not being read |
 //! | `streamed` | `reconnect` changes the pgoutput protocol. `on_decoding_error` *falls back* from protocol 2 to 1, or else fails |
+//!
+//! With protocol 1, the server sends a transaction only after its commit. With protocol 2, it sends a large one while that is still open.
 
 mod commit_rate;
 mod messages;
@@ -244,6 +246,7 @@ impl Reader {
         self.share_report();
         self.refresh_permit();
         let Channels { stop_request, link, .. } = &self.channels;
+        // The liveness probe watches this counter to see that the thread is not stuck.
         link.reader_iterations.fetch_add(1, Ordering::Relaxed);
         if link.is_synchronous.load(Ordering::Relaxed) {
             return Err(Failure::transient(
@@ -276,14 +279,15 @@ impl Reader {
         }
     }
 
-    /// Waits until `admit` returns `true` under the latest permit. Sets `halted` if a stop is requested first.
+    /// Waits for a permit that lets the caller proceed. `admit` is called repeatedly, and returns whether the latest permit does.
+    /// Sets `halted` if a stop is requested first.
     fn wait_for_permit(
         &mut self,
         mut admit: impl FnMut(&mut StreamState, Instant) -> bool,
     ) -> Result<(), Failure> {
         while self.sync_and_check_stop()?.is_none() {
-            // Sending a status update below may mark a new permit as seen before `admit` has tried it. This clone of the receiver
-            // still reports that permit as a change, so the wait at the end of the loop does not miss it.
+            // The wait at the end of this loop must wake for any permit that `admit` has not tried. It needs its own receiver, because
+            // sending a status update also refreshes the permit, which marks a new permit as seen on the reader's receiver.
             let mut permit = self.channels.permit.clone();
             if admit(&mut self.progress, Instant::now()) {
                 return Ok(());
@@ -343,8 +347,9 @@ impl Reader {
                 self.on_keepalive(wal_end, reply_requested);
                 return Ok(());
             }
-            // `Other` can stand for an oversized message, and a notice can say that rows were skipped. Either may hide events, so it
-            // is treated like a row in the block, which makes the reader read the transaction again with protocol 1.
+            // The reader never takes events from a block. If a block has content, it reads the transaction again with protocol 1.
+            // These two frames count as content because they may hide events: `Other` can stand for an oversized message, and a notice
+            // can say that rows were skipped.
             Frame::Other | Frame::Notice(_) if is_in_block => {
                 Ok(Message::Streamed(Streamed::Content))
             }
@@ -360,7 +365,8 @@ impl Reader {
         }
     }
 
-    /// Queues a keepalive's position for the relay, once the guard has verified the publication up to there.
+    /// Queues the WAL position of a keepalive, so that the relay can confirm progress while no events arrive. `take_idle_position`
+    /// withholds the position until the guard has verified that the publication covered the tables up to there.
     fn queue_idle_position(&mut self) {
         if self.transaction.is_none()
             && !self.halted

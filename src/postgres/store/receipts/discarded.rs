@@ -19,14 +19,17 @@ pub struct DiscardedReceipts(Arc<Mutex<PendingExemptions>>);
 
 /// The exemptions that the next write of the state must add.
 ///
-/// A stored [`Exemption`] does not list its rows, but bounds them: they come `after` a progress, `before` a transaction ID and
-/// time, and were `created` within some ranges of time.
+/// A stored [`Exemption`] does not list its rows, but describes them by three bounds:
+///
+/// - `after` is the table's stored progress before the loss. Rows that were already processed then are not exempt.
+/// - `before` is the upper bound: a transaction ID and a time that the rows precede. It is `None` until that bound is known.
+/// - `created` has the ranges of the rows' creation times, if they are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingExemptions {
     /// For each table, the period in which receipts were discarded, and the oldest and newest creation time of their rows.
     /// The range is `None` if a creation time is unknown.
     tables: BTreeMap<TableName, (ReceiptLoss, Option<CreatedRange>)>,
-    /// Counts the calls of [`DiscardedReceipts::add`], so that a clone can be recognized as outdated.
+    /// Counts the calls of [`DiscardedReceipts::add`], so that `clear_stored` can tell whether more were made during a write of the state.
     generation: u64,
 }
 
@@ -84,7 +87,7 @@ impl PendingExemptions {
         }
         for (name, (loss, created)) in &self.tables {
             for oid in candidate_table_oids(next, name) {
-                // Partitions can have different progress, so start at that of the one that is furthest behind.
+                // A table's partitions can differ in their progress, so the exemption starts at the partition that is furthest behind.
                 let after = Some(stored.least_progress(oid));
                 let created = created.map(|it| vec![it]);
                 next.add_exemption(

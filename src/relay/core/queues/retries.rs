@@ -77,14 +77,14 @@ pub(super) struct Retries {
     last_id: RetryId,
     /// How many events of stored pages are queued for a sink or in flight.
     pub(super) loaded_events: usize,
-    /// What those events take of the [capacity](super::capacity).
+    /// How many bytes of the [load capacity](super::capacity) those events occupy.
     pub(super) loaded_cost: usize,
     /// How many pages have finished since the latest removal began. Their keys are idle until the next removal.
     finished_pages: usize,
     /// The retries whose pages the pending load is reading.
     pub(super) loading: Vec<RetryId>,
-    /// The rows for the next removal, each with the retry that delivered it. The retry is `None` if the event was sent from
-    /// memory, and the row is only a copy of it, such as one that was stored for operators to list.
+    /// The rows for the next removal, each with the retry that delivered it. The retry is `None` if the row was never loaded: a held event
+    /// can also have a copy in the store, for example so that operators can list it, and is still sent from memory.
     pub(super) delivered: Vec<(Place, Option<RetryId>)>,
     /// The rows of the pending removal, in the same form.
     pub(super) removing: Vec<(Place, Option<RetryId>)>,
@@ -143,8 +143,9 @@ impl Queues {
     fn accept_page(&mut self, id: QueueId, retry: RetryId, page: ParkedPage) -> Vec<ParkedEvent> {
         let ParkedPage { first, mut events, next } = page;
         let first = events.first().map_or(first, |it| it.place);
-        // Cut the page at the key's first unrouted or held event. The page's first event is kept even if an unrouted one
-        // precedes it. The caller checks each event before sending it, and then blocks the key with the unrouted event's failure.
+        // Cut the page at the key's first unrouted or held event. `max(first)` keeps the page's first event even if an unrouted event
+        // precedes it. That cannot reorder the key: parking checks each loaded event before sending it, and if it finds an earlier
+        // unrouted event, it blocks the key with that event's failure instead.
         let unrouted_limit =
             self.first_unrouted_place(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
         let limit = unrouted_limit.min(self.first_held_place(id));
@@ -258,8 +259,8 @@ impl Queues {
         Some(places)
     }
 
-    /// Completes a removal, in which the store has deleted `deleted` rows and kept the others as dead letters. Returns the
-    /// held events that may now be sent, in commit order.
+    /// Completes a removal. The store has deleted `deleted` of its rows. The other rows are those of dead-lettered events, which leave
+    /// their keys but stay in the store. Returns the held events that may now be sent, in commit order.
     pub fn on_removed(&mut self, deleted: usize) -> Vec<(RetryId, HeldEvent)> {
         let rows = std::mem::take(&mut self.retries.removing);
         let events_before = self.store.total_events();
@@ -375,7 +376,8 @@ impl Queues {
         } else if key.next_page().is_none() {
             return self.release_held(id, key.group);
         } else if was_page_delivered && !self.groups.get_mut(key.group).has_recovered() {
-            // This key works, so the failures of other keys in its group must not delay its next page.
+            // This key works, so the failures of other keys in its group must not delay its next page. In a recovered group, which
+            // has no such delay, the key instead waits for its turn below.
             self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);

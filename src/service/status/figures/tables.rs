@@ -28,7 +28,7 @@ pub(super) const UNSENT_EVENTS: MetricDefinition = MetricDefinition {
     relation: Relation::DELAY,
 };
 
-/// Measures how far a Cassandra relay's group is behind, beyond the configured delay after which it reads a row.
+/// Measures how far a Cassandra relay's group is behind. Such a relay reads a row only after a configured delay, which is not counted.
 /// A PostgreSQL relay has no group, and no value for this metric.
 pub(super) const LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| {
@@ -113,6 +113,7 @@ pub(super) const UNACCOUNTED_ROWS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::UnaccountedRows], EVENTS_DELAYED),
 };
 
+/// Measures how far the background audit is behind the processed rows.
 pub(super) const AUDIT_LAG_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sample()?.receipts.as_ref()?.audit_lag_seconds as f64),
     value_for_rules: zero_if_absent,
@@ -125,6 +126,7 @@ pub(super) const AUDIT_LAG_SECONDS: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[], "delivery is unaffected, but receipts accumulate"),
 };
 
+/// Measures how long the oldest scheduled event has been due without being moved from its schedule table to the outbox.
 pub(super) const SCHEDULE_OVERDUE_SECONDS: MetricDefinition = MetricDefinition {
     value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).overdue_seconds),
     value_for_rules: zero_if_absent,

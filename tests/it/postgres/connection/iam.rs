@@ -9,6 +9,7 @@
 //!
 //! An argument of `json!({})` is the `aws_iam` setting with all of its defaults.
 
+// These modules implement the mocks of AWS's credential endpoints and of an RDS server.
 mod aws;
 mod rds;
 
@@ -94,6 +95,7 @@ impl Fixture {
         assert!(!text.contains("hush"), "{text}");
         let (_startup_message, token) = self.rds.take_logins().pop().ok_or(text)?;
         let (_, credential) = token.split_once("X-Amz-Credential=").unwrap();
+        // The parameter's value is `<access key ID>/<scope>`, percent-encoded.
         let (key_id, _scope) = credential.split_once("%2F").unwrap();
         Ok(key_id.to_owned())
     }
@@ -283,6 +285,7 @@ async fn a_broken_profile_or_container_identity_does_not_fall_back_to_the_instan
 #[tokio::test]
 async fn sts_over_https_uses_the_proxy() {
     let fixture = Fixture::new().await;
+    // Any CA will do for `AWS_CA_BUNDLE`, and nothing listens at the STS address, because the proxy refuses the request before TLS begins.
     let certificates = Certificates::new("aws", "localhost");
     let authority = certificates.ca_certificate();
     let sts = format!("https://127.0.0.1:{}", free_port());

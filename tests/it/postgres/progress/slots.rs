@@ -23,7 +23,8 @@ use super::fixture::{
 };
 use crate::support::{Refusal, Relay};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. With `trust_slot`, the relay accepts a slot
+// at any position, and so overlooks the gap. With `drop_undrained`, it switches to polling without draining the slot.
 scenarios!(
     a_slot_recreated_after_a_crash_is_backfilled unless "trust_slot",
     a_switch_to_polling_drains_the_slot unless "drop_undrained",
@@ -54,7 +55,7 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
     // This is asserted only now, so that a sabotaged run returns its expected `Err` above instead of panicking here.
     assert!(!is_droppable);
 
-    // The status keeps reporting the replaced slot until an operator acknowledges it with `recover`.
+    // The status keeps listing the replaced slot among the gaps, and asks the operator to acknowledge it. `recover` does that.
     relay
         .wait_status("the replaced slot", |status| {
             status["monitor"]["gaps"].to_string().contains("acknowledge")
@@ -67,6 +68,7 @@ async fn a_slot_recreated_after_a_crash_is_backfilled(fixture: Fixture) -> Scena
 
 /// The row of event 1 is deleted, so only the slot can deliver that event.
 async fn a_switch_to_polling_drains_the_slot(mut fixture: Fixture) -> ScenarioResult {
+    // The outbox starts without `xid`, which streaming does not need. The column is added for polling after both events are written.
     fixture.run_sql("ALTER TABLE outbox DROP xid").await;
     fixture.admin_command(&["init"]);
     fixture
@@ -125,7 +127,7 @@ async fn recover_replaces_an_earlier_request(fixture: Fixture) -> ScenarioResult
     fixture.insert_event(2).await;
     let id = fixture.sql.value("SELECT id FROM outbox WHERE seq = 2").await.unwrap();
 
-    // The first two requests omit event 2. The last one includes it, and must prevail.
+    // The first two requests omit event 2. The last one includes it, and must prevail. Event 1 stays skipped, since the snapshot sees it.
     fixture.admin_command(&["recover", "--without", &id]);
     fixture.admin_command(&["recover", "--skip"]);
     fixture.admin_command(&["recover", "--from", &snapshot]);
@@ -133,6 +135,7 @@ async fn recover_replaces_an_earlier_request(fixture: Fixture) -> ScenarioResult
     expect_first_deliveries(&Relay::start(&fixture.settings), &[2, 3]).await
 }
 
+/// Two outbox tables have a row with the same ID, so `--without` cannot tell which event is meant.
 async fn recover_refuses_to_exclude_an_ambiguous_id(mut fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
     fixture.set_source_option("tables", json!(["public.outbox*"]));

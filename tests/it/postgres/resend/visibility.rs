@@ -31,6 +31,7 @@ async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
     sql.run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 DEFAULT pg_current_xact_id()")
         .await;
     sql.run(INSERT).await;
+    // Give the row a transaction ID that this server will not reach during the test.
     sql.run("UPDATE outbox SET xid = (xid::text::bigint + 100000000)::text::xid8").await;
     // The relay polls the table, and `--existing send` makes it deliver the row that was written before `init`.
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
@@ -88,6 +89,7 @@ async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(s
     let visible_rows = write_until_a_commit_waits(&database).await;
     // The relay also delivers the one row whose commit is waiting.
     let originals = first.wait_printed(visible_rows + 1).await;
+    // Wait until the slot has passed the waiting commit, so that the second relay never sees that commit in its stream.
     database.wait_confirmed(database.wal_end().await).await;
     assert!(first.terminate().await.success());
 

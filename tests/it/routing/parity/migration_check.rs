@@ -33,6 +33,7 @@ pub(super) async fn check_reports(
 /// Runs the command for one case, and returns what is wrong with its report, if anything.
 async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -> Option<String> {
     let recorded = case.load_recording().records;
+    // Applying the intended differences to Debezium's records gives the records that pgoutbox must send.
     let (expected, _obsolete_differences) = case.apply_differences(&recorded);
     let pgoutbox_records: Vec<Value> =
         expected.iter().map(|record| comparable_parts(json!(record))).collect();
@@ -52,6 +53,7 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
         }
     }
 
+    // `pgoutbox import debezium` converts the connector's settings into the configuration with which `verify` runs.
     let settings = import_connector(&prepared.connector, &fixture.brokers(), fixture.source_mode());
     let (_passed, report) = verify(&settings, &["--migration"]);
     let count = |name: &str| usize::try_from(report[name].as_u64().unwrap()).unwrap();
@@ -61,7 +63,7 @@ async fn check_report(case: &Case, fixture: &Fixture, prepared: &PreparedCase) -
         return Some(format!("{different} of {} differ, but: {report}", debezium_records.len()));
     }
 
-    // A case without differences must also pass after its rows are deleted.
+    // A case without differences must also pass after its rows are deleted. Each case has its outbox in a schema of its own name.
     fixture.database.sql().run(&format!("TRUNCATE {}.outbox", case.name)).await;
     let (passed, report) = verify(&settings, &["--migration"]);
     (different == 0 && !passed).then(|| format!("without rows: {report}"))

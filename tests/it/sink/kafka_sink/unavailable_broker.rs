@@ -6,7 +6,7 @@
 //!
 //! `driver.recall_in_flight` requests the return. Each value starts with the event's number, either as the text `N|` or as
 //! one byte. `deduplicated_numbers_by_key` and `deduplicated_first_bytes` read those two forms back, in the order of first
-//! delivery.
+//! delivery. `driver.push` adds events and sends those that the sink accepts. `driver.resets` counts the resets so far.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ async fn events_in_flight_are_returned_while_the_broker_hangs() {
     let broker = Broker::private().await;
     let topic = broker.create_topic(3, &[]).await;
     let mut driver = setup::start(&broker, &[&topic]).await;
+    // The events are spread over seven keys.
     let numbered = |number: u64| {
         event(&topic, &format!("key-{}", number % 7), format!("{number}|").into_bytes())
     };

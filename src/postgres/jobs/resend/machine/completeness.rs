@@ -58,7 +58,8 @@ impl Completeness {
     /// Records that the destination has acknowledged a live event, so that the key is no longer rewound there.
     pub(super) fn on_live_ack(&mut self, destination: &str) {
         self.update(Some(destination), |state| {
-            // The unknown destination may stand for several, of which only one has the event.
+            // Beyond `MAX_DESTINATIONS`, `update` passes the state of the unknown destination. That state stays as it is, because it can
+            // stand for several destinations, and only one of them has received the live event.
             if state.name.is_some() {
                 state.last_arrival = LastArrival::Live;
             }
@@ -115,7 +116,8 @@ impl Completeness {
     }
 
     /// Returns whether this resend has delivered the events that an `earlier` one left missing, and lacks nothing newer at their
-    /// destination. If that destination is unknown, no destination may lack events, and at least one must have got far enough.
+    /// destination. If that destination is unknown, no destination may lack events, and at least one must have acknowledged a
+    /// row at or after `earlier.place`, the end of the missing events.
     pub(super) fn covers(&self, earlier: &MissingEvents) -> bool {
         let mut relevant = self
             .destinations
@@ -143,7 +145,7 @@ impl Completeness {
             name = None;
         }
         if !self.is_tracked(name) {
-            // A batch has thousands of keys, and most have only one destination.
+            // Avoid spare capacity to save memory: a resend tracks thousands of keys at once, and most have only one destination.
             self.destinations.reserve_exact(1);
             self.destinations.push(DestinationState {
                 name: name.map(str::to_owned),
