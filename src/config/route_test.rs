@@ -58,7 +58,8 @@ pub fn load(path: &Path) -> Result<Vec<RouteTest>, ConfigError> {
 }
 
 pub fn parse(text: &str) -> Result<Vec<RouteTest>, ConfigError> {
-    // The YAML parser needs a context, although this file uses no environment variables or other files.
+    // The YAML parser needs a lookup for environment variables, a function that reads files, and a base directory. All three are
+    // placeholders, because nothing in a test file is expanded.
     let context = ParseContext::new(&|_| None, &text::read_verbatim, PathBuf::new());
     let root = yaml::parse(text, &context)?;
     let file = root.map_with_keys(&["types", "tests"])?;

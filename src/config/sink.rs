@@ -278,6 +278,7 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         fields.read("properties", parse_properties)?.unwrap_or_default();
     let command = fields.read("token_command", parse_secret_command)?;
     let iam = fields.read("aws_iam", super::aws::parse_aws_iam)?;
+    // This also removes the OAuth settings from `properties`, because the relay obtains the tokens instead of librdkafka.
     let tokens = kafka_token::extract_token_settings(field, command, iam, &mut properties)?;
     let create_topics = fields.read("create_topics", parse_create_topics)?;
 

@@ -205,6 +205,7 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
     }
 
     let retention = fields.read("retention", parse_retention)?;
+    // `parse_schedule` returns `None` for `schedule: false`, which means the same as a missing key.
     let schedule = fields.read("schedule", |it| parse_schedule(it, &schema, &table))?.flatten();
     let table = TableConfig { schema, table, columns, order_by, mark, retention, schedule, on };
     if let Some(field) = fields.get("retention")
@@ -231,6 +232,7 @@ pub(super) fn retention_fields<'a>(
     field: &'a Field<'a>,
     allowed_keys: &[&str],
 ) -> Result<Fields<'a>, ConfigError> {
+    // `unexpanded_text` succeeds only for a scalar, as in `retention: 3d`. The error's example reuses that value if it is a duration.
     if let Ok(written) = field.unexpanded_text() {
         let keep = if parse_duration(written).is_some() { written } else { "7d" };
         return Err(field.invalid(&format!("must be a map, as in `{{keep: {keep}}}`")));

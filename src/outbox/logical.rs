@@ -284,6 +284,7 @@ mod tests {
         let expected =
             ["aggregatetype: ä", "n: Null", "id: 7", r#"payload: {"a" : 1.10, "a":1E400}"#];
         assert_eq!(row, expected);
+        // The name `aggregatetype` is recognized as the aggregate type without any configuration.
         assert_eq!(event.shape.role(Role::AggregateType), &RoleSource::Column(0));
     }
 

@@ -43,7 +43,7 @@ impl Template {
             return row.shared_bytes(source);
         }
         let mut text = Vec::new();
-        // `needed_by` is empty, because it appears only in the error for a NULL, which becomes `None` here.
+        // The `""` is the argument `needed_by`. It only words the error for a NULL, and that error is discarded here.
         match self.render(row, "", &mut text) {
             Ok(()) => Ok(Some(Bytes::from(text))),
             Err(RoutingError::NullColumn { .. }) => Ok(None),

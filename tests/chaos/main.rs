@@ -1,6 +1,18 @@
 //! Runs the chaos test against the real binary, PostgreSQL and every kind of sink. See docs/internals/fault-testing.md.
 //!
 //! Each seed gives one *walk*: a random sequence of faults, writes and commands, with checks of the guarantees in between.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `ledger` | Lists the events that the test has written, and which relays must deliver them |
+//! | `oracle` | Checks the delivery guarantees, by comparing the ledger with the brokers and the database |
+//! | `operator` | Runs the fixes that pgoutbox prints, as an operator would |
+//! | `delays` | Decides whether a frozen process or a stalled link explains why a record has arrived out of order |
+//! | `harmless` | Checks that an action has neither made a relay need an operator, nor made it redeliver most of a table |
+//! | `incomplete` | Checks that a relay lists a key as incomplete only if the walk has disturbed its resend |
+//! | `last_record` | Checks that each key's last record is its newest event |
+//! | `leaks` | Checks that no payload reaches a log, an alert, a span or an unauthenticated endpoint |
+//! | `self_check` | Tests the checks themselves on fixed histories |
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 

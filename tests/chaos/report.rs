@@ -48,6 +48,8 @@ impl Totals {
             return;
         }
 
+        // `delivered_to_sinks` has one entry per delivery. The first counts as "delivered", and all further ones as duplicates or resends.
+        // `was_late` means that the first delivery followed a later event of the same key.
         // Each flag below adds 1 or 0, so that the report also lists the counters that stay at zero.
         for obligation in event.obligations.values() {
             let deliveries = obligation.delivered_to_sinks.len();
@@ -98,6 +100,7 @@ pub fn run_walk(
     // `old_binary` is an earlier release that the walk upgrades from and rolls back to.
     let old_binary_variable =
         options.old_binary.as_ref().map(|path| format!(" CHAOS_OLD_BIN={}", path.display()));
+    // `required_env` returns an error if the variable is not set. The command that repeats the walk then omits the variable.
     let database_variable =
         required_env("CHAOS_DATABASE").map(|list| format!(" CHAOS_DATABASE={list}"));
     let report = format!(
@@ -122,6 +125,7 @@ fn save_evidence(walk: &Walk, report: &str) -> Result {
     let statuses = walk.relays.iter().flat_map(|it| &it.instances).filter_map(Instance::status);
     save("status.json", format!("{:#}", statuses.collect::<serde_json::Value>()))?;
     let slots = walk.sql.rows("SELECT json_agg(slot) FROM pg_replication_slots slot")?;
+    // The result has one row with one column, so flattening it gives the JSON text.
     save("slots.json", slots.concat().concat())?;
 
     let mut dump = walk.server.cluster.tool("pg_dump");

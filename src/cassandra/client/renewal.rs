@@ -70,7 +70,8 @@ async fn open(config: &CassandraConfig) -> Result<Arc<CachingSession>, Failure> 
     Ok(Arc::new(CachingSession::from(session, MAX_CACHED_STATEMENTS)))
 }
 
-/// Returns the contents of the configured TLS files. An unreadable file counts as empty, because connecting reports it.
+/// Returns the contents of the configured TLS files. An unreadable file counts as empty, because the attempt to connect
+/// will report that error.
 fn read_tls_files(config: &CassandraConfig) -> Vec<Vec<u8>> {
     let Some(tls) = &config.tls else { return Vec::new() };
     let identity = tls.identity.iter().flat_map(|(certificate, key)| [certificate, key]);

@@ -36,6 +36,7 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
         {
             return Err(failure);
         }
+        // Start an attempt on the next server. If all servers have been tried and some attempts are still running, only wait for those.
         if attempts.is_empty() || servers.has_next() {
             // If no server is left, `try_next` fails with an error that combines the failures of all servers.
             let server = servers.try_next()?;
@@ -50,9 +51,11 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
         match finished_attempt {
             Some((Ok(session), server)) => {
                 servers.record_success(&server);
+                // If these settings follow the primary, the session will close itself once a later login finds the primary on another server.
                 return Ok(session.close_on_failover(settings, &server));
             }
             Some((Err(failure), server)) => {
+                // `record_failure` returns an error if an operator must fix the failure, so that the search should end.
                 if let Err(fatal) = servers.record_failure(&server, failure) {
                     fatal_failure.get_or_insert(fatal);
                 }
@@ -73,6 +76,7 @@ pub(super) fn probe_primary(settings: &Settings) -> BoxFuture<'_, ()> {
 async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let doing = format!("connecting to `{settings}`");
     let connected = async {
+        // This rewords a failure that shows the server to be a connection pooler.
         let explain_pooler = |failure| settings.explain_if_pooler(failure);
         // If no connection pooler is allowed, the login sends a startup option that no pooler forwards. `REQUIRE_DIRECT_SQL` below fails
         // unless that option has reached the server.

@@ -68,6 +68,7 @@ pub fn script(
         let tables = source.tables.iter();
         script.extend(tables.map(|table| table_sql(table, options.partitioned) + "\n"));
     }
+    // `Table` is polling mode, which needs neither a publication nor a slot.
     if source.mode == SourceMode::Table {
         return script + &polling_setup_sql(config, settings, options);
     }
@@ -128,7 +129,7 @@ pub fn script(
     script
 }
 
-/// Returns a block that creates the publication unless it exists.
+/// Returns a block that creates the publication, without row filters, unless it exists.
 fn create_publication_sql(source: &PostgresConfig) -> String {
     let body = format!(
         "BEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n{}END IF;\nEND",
@@ -218,7 +219,7 @@ pub(super) fn index_name(table: &str) -> String {
 }
 
 /// Returns the SQL that creates the schedule tables, in which events wait until they are due, and grants access to them.
-/// The creation is guarded by a check that no publication with subscribers would include the new table.
+/// The SQL first checks that no publication with subscribers would include the new table, which those subscribers do not have.
 fn schedule_tables_sql(source: &PostgresConfig, settings: &Settings) -> String {
     let tables = ScheduleTable::all(source).into_iter().map(|table| table.for_role(&settings.user));
     tables.map(|table| table.guarded_create_sql(source) + &table.grant_sql()).collect()

@@ -1,4 +1,4 @@
-//! Keeps processed rows processed if their `xid` column is NULL or *foreign*, that is, restored from another server.
+//! Prevents processed rows from being sent again if their `xid` column is NULL or *foreign*, that is, restored from another server.
 //!
 //! A table's [`Progress`] counts a row as processed if its snapshot sees the row's `xid` column (the inserting
 //! transaction), or if the row's `xmin` precedes the *progress horizon*, a transaction ID. No snapshot sees a NULL or
@@ -131,8 +131,10 @@ impl Baseline {
         // transactions. A row therefore also needs a sign that it is old.
         //
         // With a bound on the creation time, one of three signs is enough: its `xid` is NULL, a rewrite has copied it, or its `xid`
-        // exceeds its `xmin`. The last cannot hold for a row that was inserted here, whose `xid` names its first writer.
-        // Without that bound, an updated old row cannot be distinguished from a new one, so only a rewrite counts.
+        // exceeds its `xmin`. A row that was inserted on this server never has the third sign, because its `xid` is the inserting
+        // transaction, and its `xmin` is that transaction or one that has updated it since.
+        //
+        // Without a bound on the creation time, an updated old row cannot be distinguished from a new one, so only a rewrite counts.
         let is_old = match self.created_at {
             Some(_) => {
                 format!(

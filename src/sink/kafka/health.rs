@@ -215,8 +215,9 @@ impl ProducerHealth {
     /// Handles a partition that has been stalled for `age` while the pool has several producers. It requests a replacement if the stall has
     /// timed out, and no broker is throttling.
     ///
-    /// A leader at its connection limit keeps serving the connected producers, and refuses all other connections. [`Self::on_stall`] would
-    /// miss that: the leader is not silent, and the monitor calls that method only after a successful lookup, which may be refused too.
+    /// This covers a leader at its connection limit, which serves the producers that are connected, but lets no further producer connect.
+    /// [`Self::on_stall`] would request no replacement then, because the leader is not silent. It might not even be called, because it needs
+    /// a successful lookup, and the leader may refuse the lookup's connection too.
     pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
         if age >= self.pool_timeout() && !self.is_throttled(now) {
             self.request_replacement(Replacement::TimedOut);

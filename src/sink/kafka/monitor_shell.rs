@@ -142,7 +142,7 @@ impl MonitorShell {
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
         // During an outage, the relay may take back its events in flight in order to park them. The sink then refuses all events. This call
-        // ends that once a broker has answered.
+        // makes it accept events again, if a broker has answered since then.
         self.monitor.resume_if_answered();
         self.read_throttle_times(now);
         if now >= self.observed_at + OBSERVATION_INTERVAL {
@@ -332,7 +332,8 @@ impl MonitorShell {
             Ok(ProbeResult::Failed { code, others_answered }) if self.active_topics.is_empty() => {
                 // A probe is always sent through the first producer.
                 let failed = FailedLookup { code, used_producer: true, others_answered };
-                // A sink that has never had a topic reports no failure, because it may belong to a standby, which does not read reports.
+                // A sink that has never had a topic reports no failure, because it may belong to a standby instance of the relay,
+                // which does not read reports.
                 let has_used_topics = !self.shared.topics().list.is_empty();
                 let client = self.client_state(producers);
                 self.monitor.on_probe_failed(failed, has_used_topics, &client, now);
@@ -394,7 +395,8 @@ impl MonitorShell {
         let now = Instant::now();
         match found {
             Ok(found) => {
-                // Carry out these actions first, so that an outage is deducted from the partitions' waits before their stalls are judged.
+                // If this answer ends an outage, the monitor asks for the outage's duration to be subtracted from each partition's wait for
+                // an acknowledgement. Do that before `on_topic_answer`, which would otherwise mistake those waits for stalls.
                 self.monitor.on_broker_answered(now);
                 self.perform_actions();
 

@@ -115,8 +115,8 @@ impl KafkaSink {
             suspects: Mutex::default(),
             throttle_times: Mutex::default(),
             is_throttled: AtomicBool::new(false),
-            // The relay will store the age of its oldest unconfirmed event here. A restart would send such events again,
-            // so the sink must not yet treat their topics as idle.
+            // The relay will store the age of its oldest unconfirmed event here. The sink stops monitoring idle topics, but keeps
+            // those that were used within this time, because a restart would send their events again.
             unconfirmed_age: Mutex::default(),
             // This will hold a recent connection or authentication error, as reported by librdkafka.
             client_failure: Mutex::default(),
@@ -163,8 +163,9 @@ impl KafkaSink {
             // This is a cached copy of `shared.topics`, which is refreshed when an event names a topic that it lacks.
             topics: Arc::default(),
             driver,
-            // After rejecting an event itself, the sink accepts no other until the relay has read the mailbox report with
-            // this number. Reports are numbered from 1, so 0 means that there is nothing to wait for.
+            // When the sink rejects an event without sending it, it stores the number of that mailbox report here. It accepts no further
+            // event until the relay has read the report, because a later event of the same key must not be sent.
+            // Reports are numbered from 1, so 0 means that there is nothing to wait for.
             rejection_report: 0,
             driver_exit,
         })

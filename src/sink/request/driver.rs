@@ -1,5 +1,8 @@
 //! Runs the background task of an HTTP or NATS sink. It takes events from the inbox, sends one request for each, reports
 //! the outcomes to the relay's mailbox, and reconnects with backoff. Retrying an event is left to the relay.
+//!
+//! The *inbox* is the queue of events from the relay, and the *mailbox* is the queue of reports back to it. The inbox is *finishing* once
+//! the relay has asked the sink to stop. A [`Connector`] opens the connections of one protocol.
 
 use std::iter;
 use std::pin::pin;
@@ -48,7 +51,7 @@ impl<C: Connector> RequestDriver<C> {
             self.inbox.mailbox.set_connected(connection.is_ok());
             match connection {
                 Ok(connection) => {
-                    // Each failed attempt has reported the sink as blocked, and `open` must then revoke that report.
+                    // A failed attempt to connect reports the sink as blocked. If there was one, `open` reports that the sink is unblocked.
                     let was_blocked = failures > 0;
                     self.inbox.open(was_blocked);
                     self.serve(&connection).await;
@@ -93,7 +96,6 @@ impl<C: Connector> RequestDriver<C> {
                     .extend(events.into_iter().map(|(id, event)| self.send(connection, id, event)));
             }
             self.inbox.mailbox.put_all(reports.drain(..));
-            // The inbox is finishing once the relay has asked the sink to stop.
             if in_flight.is_empty() && (must_reconnect || self.inbox.is_finishing()) {
                 return;
             }

@@ -6,6 +6,10 @@
 //! The [`World`] has the modeled server, the clock and the remaining actions. Its `coverage` records which noteworthy
 //! situations the run has reached. The [`Process`] has what the relay keeps in memory between sessions. A [`Checked`] result
 //! fails if a check is violated.
+//!
+//! A stream's `guard` runs the production `Tracker`. One *check* of the guard is a series of queries that verify the publication's coverage
+//! and may store a *checkpoint*, which is the relay's progress. `run_next_query` runs one of these queries, and returns whether more follow.
+//! With `Execution::Complete`, the query suffers no fault.
 
 mod open;
 
@@ -139,6 +143,7 @@ impl Session<'_, '_> {
     fn apply(&mut self, action: Action) -> Checked<Option<Exit>> {
         let wal_length = self.world.server.wal.len();
         let restarts = self.world.server.restarts;
+        // The world applies the action to the server and the clock first. The `match` below then applies it to the relay.
         if let Some(exit) = self.world.apply(action) {
             return Ok(Some(exit));
         }
@@ -168,7 +173,8 @@ impl Session<'_, '_> {
             (Action::Survey, Source::Stream(stream)) => stream.guard.step_surveys(world),
             (Action::RunSink, _) => self.run_sink()?,
             (Action::RunStore, _) => self.run_store()?,
-            // `is_synchronized` says that the walsender sends only what the standby has.
+            // The database's standby receives the whole WAL, and the store reports that position to the core as durable. This applies only
+            // with `is_synchronized`, which means that the walsender sends only what the standby has.
             (Action::ReportDurable, Source::Stream(_))
                 if world.is_synchronized && self.fence.permits_writes(&world.server) =>
             {
@@ -191,6 +197,7 @@ impl Session<'_, '_> {
         }
 
         if let Source::Stream(stream) = &mut self.source {
+            // If a check has been requested and the guard is idle, pass the request on to the tracker.
             stream.guard.forward_check_request(self.world);
             // While the publication omits a table, the checkpoint need not keep up, so `check_complete` must ignore the events so far.
             if stream.guard.permit.coverage_gap.is_some() {
@@ -288,6 +295,7 @@ impl Session<'_, '_> {
     /// Lets the broker write and acknowledge the messages in flight, oldest first, and gives the core the reports.
     fn run_sink(&mut self) -> Checked {
         let mut client = self.client.0.lock();
+        // `conditions` are the faults that are in effect, such as an outage of the broker.
         client.update(self.world.conditions);
         let oldest = 0;
         for _ in 0..client.in_flight() {
@@ -301,6 +309,7 @@ impl Session<'_, '_> {
         if has_reports { self.step(Input::SinkReports) } else { Ok(()) }
     }
 
+    /// Tells the world which events the broker has written since the last call, so that it can check their delivery.
     fn observe_sink(&mut self) -> Checked {
         for observation in self.client.0.lock().observations.drain(..) {
             if let Observation::Written(message) = observation {
@@ -351,13 +360,14 @@ impl Session<'_, '_> {
         Ok(())
     }
 
-    /// Returns why the drain needs another round, or `None` if it is complete. Also runs `recover` if the table `Legacy`
-    /// stays pinned, because the relay cannot backfill that table automatically.
+    /// Returns why the drain needs another round, or `None` if it is complete. Also runs `pgoutbox recover` if the table `Legacy`
+    /// stays pinned. That table has neither an identity column nor an `xid` column, so the relay cannot backfill it automatically.
     fn end_drain_round(&mut self) -> Option<&'static str> {
         let server = &self.world.server;
         let is_idle = self.wal_length == server.wal.len();
         self.wal_length = server.wal.len();
         let pin = server.data.state.pin_of(TableId::Legacy.oid());
+        // `Repair::Requested` means that `recover` has already asked for the table's backfill.
         if is_idle && pin.is_some_and(|pin| pin.repair != Repair::Requested) {
             self.world.recover();
         }
@@ -402,6 +412,7 @@ impl Session<'_, '_> {
     fn finish(&mut self, end: &SessionEnd) -> Checked<Exit> {
         if let SessionEnd::SourceLost(_) = end {
             *self.process = Process::default();
+            // The core also returns the receipts that it has not had stored yet. They must be stored before reading resumes after their events.
             let (position, unrecorded_receipts) = self.core.resume_point();
             self.world
                 .coverage
@@ -428,6 +439,7 @@ impl Session<'_, '_> {
         stream.guard.close(self.world);
         for _ in 0..CLOSE_ROUNDS {
             let Source::Stream(stream) = &mut self.source else { unreachable!() };
+            // The tracker sets `final_position`, the last position to confirm, once it is ready for a clean stop.
             while stream.guard.effects.final_position.is_none()
                 && stream.guard.run_next_query(self.world, Execution::Complete)
             {}

@@ -100,6 +100,7 @@ fn describe_creation(creation: &CreateTopics) -> String {
 
 /// Reports which topics' settings could be read, and which could not. These are only notes, because `run` works without them.
 fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
+    // A topic has no settings only if they could not be read.
     let (unread, read): (Vec<&FoundTopic>, Vec<&FoundTopic>) =
         cluster.topics.iter().partition(|topic| topic.settings.is_empty());
     let mut findings = Vec::new();

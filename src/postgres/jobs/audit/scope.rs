@@ -1,5 +1,8 @@
 //! Reads the tables and stored states on which an audit works. It also explains why a table is not audited,
 //! for `pgoutbox audit` and the diagnostic checks.
+//!
+//! A [`StoredState`] is the database's record of one relay or shard, and a [`State`] is the progress within it. A relay without shards
+//! counts as a set of one. A table's *receipt horizon* is the point from which its rows must have receipts.
 
 use std::sync::Arc;
 
@@ -64,7 +67,7 @@ impl AuditScope {
 
     /// Returns the rows of `table` that need a receipt, or `None` if no shard has a usable state.
     pub(super) fn expectation(&self, table: &Arc<Table>) -> Option<Expectation> {
-        // Any shard's state serves to create the expectation. The loop then adds the rows that each shard is responsible for.
+        // A new expectation includes no rows, whichever shard's state it is given. The loop adds the rows of each shard.
         let mut expected =
             Expectation::new(&self.relay, table, self.states().next()?, &self.relays);
         for state in self.states() {
@@ -103,8 +106,8 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
 
 /// Returns a message if the audit must exempt even the table's newest rows for now.
 ///
-/// A creation time without a time zone can be hours ahead of the real time. Only a value that exceeds the receipt
-/// horizon by that maximum lead proves that its row was written after the horizon.
+/// A creation time without a time zone may be the writer's local time, and so be hours ahead of UTC. The column's *maximum lead* is the
+/// largest such difference. Only a value that exceeds the receipt horizon by that much proves that its row was written after the horizon.
 pub fn postponement_reason(state: &State, table: &Table) -> Option<String> {
     let column = table.creation_time().filter(|it| it.max_lead_micros > 0)?;
     // `surely_after` adds the maximum lead to a time, so `from` is the lowest value of the column that is audited.

@@ -1,8 +1,10 @@
 //! Finds and releases the keys in a *schema wait*, on behalf of parking.
 //!
-//! An event that matches no loaded schema blocks its key until the schemas are refreshed from the registry. Blocked keys are
-//! grouped by the *cause* of their wait, and these groups have a special error code. A refresh is usually quick, so the events
-//! stay in memory instead of being parked.
+//! An event that matches no loaded schema blocks its key until the schemas are refreshed from the registry. That is a schema wait.
+//! A refresh is usually quick, so the key's events stay in memory instead of being parked.
+//!
+//! [`Queues`] puts all keys that are blocked by the same failure, or *cause*, into one *group*. A group is in a schema wait if its failure
+//! has the error code [`SCHEMA_REFRESH`].
 //!
 //! A `QueueId` identifies one ordering key in one sink, and a `RetryId` one attempt to send its waiting events again.
 
@@ -36,13 +38,13 @@ impl Queues {
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
         let ids = self.in_memory_schema_waits();
         let mut released = Vec::new();
-        // Take the keys off the lists from which retries are scheduled, because `release_held` unblocks them.
+        // The loop below unblocks these keys and takes their events. First remove them from the lists of keys that await a scheduled retry.
         self.remove_from_lists(&ids);
         for id in ids {
             let Some(group) = self.group_of(id) else { continue };
             released.extend(self.release_held(id, group));
         }
-        // The keys that are left in these groups have events that are parked, or being written to the store.
+        // The keys that are left in these groups have events that are parked, or being written to the store. Make them due for a retry.
         self.retry_groups(Cause::is_schema_wait);
         released.sort_by_key(|(_, event)| event.number);
         released

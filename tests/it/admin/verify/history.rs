@@ -58,7 +58,8 @@ impl History {
         assert!(relay.terminate().await.success());
     }
 
-    /// Moves the slot past the pending events, so that they get neither a record nor a receipt.
+    /// Moves the slot past the pending events, so that they get neither a Kafka record nor a receipt. It also edits the stored
+    /// progress to count their rows as processed, so that no backfill sends them.
     pub(super) async fn lose_pending(&self) {
         let slot = self.database.name();
         let advance =

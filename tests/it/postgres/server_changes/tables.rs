@@ -4,7 +4,7 @@
 //! commits one event for each number. The publication and the relay's role are named after the database.
 //!
 //! `assert_delivered_up_to(n)` waits for the events 1 to `n`, and checks their order. `code_spans` returns the parts of a text that
-//! are between backticks, and `apply_fix` runs such parts as commands or SQL.
+//! are between backticks, and `apply_fix` runs such parts as commands or SQL. `database.confirmed()` is the slot's confirmed position.
 
 use serde_json::json;
 
@@ -19,7 +19,8 @@ on_postgres!(
     rows_written_to_a_recreated_table_before_it_is_published_are_backfilled,
 );
 
-/// `publish_via_partition_root` is turned off while the relay runs, and rows are then written to a new partition.
+/// `publish_via_partition_root` is turned off while the relay runs, and rows are then written to a new partition. The relay halts
+/// until the option is turned on again. It must deliver those rows too, although the stream names the partition instead of `outbox`.
 async fn rows_published_under_a_partitions_own_name_are_delivered(server: Server) {
     let fixture = Fixture::partitioned(Database::create(server, "part").await).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
@@ -53,7 +54,8 @@ async fn a_partition_detached_before_its_rows_are_read_halts_the_relay(server: S
     assert!(fixture.database.confirmed().await.unwrap() < end);
     relay.kill();
 
-    // To deliver the rows, follow the fix: run its last command, and configure the former partition as a table.
+    // To deliver the rows, follow the fix: run its last command, and configure the former partition as a table. The command is put
+    // between backticks again, because `apply_fix` looks for them.
     let fix = code_spans(status["fix"].as_str().unwrap());
     fixture.apply_fix(&format!("`{}`", fix.last().unwrap())).await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.later"}]);

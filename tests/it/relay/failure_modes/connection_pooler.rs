@@ -1,7 +1,8 @@
 //! Tests a relay that connects through PgBouncer in transaction mode: polling works, and replication is refused.
 //!
 //! A `Workload` writes events, and returns their *history* when it is stopped. `judge_topics` compares that with the
-//! records in Kafka. The argument `"a27"` is only a label in the names of the test's database and topics.
+//! records in Kafka, and `assert_clean` fails if it has found a violation, such as a lost or reordered event.
+//! The argument `"a27"` is only a label in the names of the test's database and topics.
 //!
 //! A `PolledOutbox` is an outbox that is initialized for polling, with its topics and the relay's settings. `init` and `check` run
 //! the commands of those names. A `Cluster` opens connections to an address, which here is the pooler's.
@@ -48,6 +49,7 @@ async fn polling_through_a_pooler_loses_nothing_and_leaks_no_settings(server: Se
     let load = Workload::endless().start(database).await;
     let mut reader = Reader::new(&outbox.topics);
     let mut relay = Relay::streaming(&settings).await;
+    // Wait for 200 records before the kill, and for 200 more after it. The number is arbitrary.
     reader.read_count(200);
     relay.kill();
     let mut relay = Relay::streaming(&settings).await;

@@ -1,7 +1,7 @@
 //! Tests a failover to a standby that lacks the slot. The relay must refuse to start, because a new slot would skip events.
 //!
 //! `Refusal::from_run` runs a relay that must exit with an error, and returns that error and its fix. The slot is named after the
-//! database.
+//! database. `deduplicated_texts` returns the payloads of Kafka records, without the duplicates.
 
 use std::collections::HashSet;
 
@@ -16,12 +16,12 @@ on_postgres!(a_failover_without_the_slot_halts_until_it_is_recovered);
 /// After the one command in the relay's fix, all twenty must be in the topic.
 async fn a_failover_without_the_slot_halts_until_it_is_recovered(server: Server) {
     let mut primary = PrivatePostgres::start(server, /* settings */ &[]).await;
-    let standby = primary.start_standby(&[]).await;
+    let standby = primary.start_standby(/* settings */ &[]).await;
     // `a08` is only a label in the names of this test's database and topics.
     let database = Database::create_on(&primary.cluster(), "a08").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "a08");
-    topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, /* settings */ &[]).await;
     let settings = Settings::new(&database, &topics);
     Relay::init(&settings, &database.admin_url());
     let system_identifier =

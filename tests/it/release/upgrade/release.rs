@@ -1,8 +1,17 @@
 //! Describes the releases that the upgrade tests start from, and which features each one has.
 //!
-//! Consecutive releases added these features, and later releases keep all of them: version 2 of the state format, receipts,
-//! scheduled events, and incomplete keys. A release therefore has a feature if it has the preceding feature, and is not the
-//! release that introduced the preceding feature.
+//! These are the releases, oldest first. Each keeps the features of the earlier ones.
+//!
+//! | Commit | Adds |
+//! |---|---|
+//! | `08730b5` | Streaming, with state format 0 |
+//! | `a9d4912`, `2892459` | Parking, polling and resends, with state format 1 |
+//! | `c3383a2` | State format 2 |
+//! | `536c7c07` | Receipts |
+//! | `c7366a4d` | Scheduled events |
+//! | `3f6b1437` | Incomplete keys |
+//!
+//! Commit hashes have no order, so the methods express "later than release X" as "has the feature that X added, but is not X".
 
 use std::env;
 use std::path::PathBuf;

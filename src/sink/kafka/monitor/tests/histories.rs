@@ -65,7 +65,8 @@ fn run_checked_second(fixture: &mut MonitorFixture, seed: u64) {
     let was_open = [0, 1].map(|partition| fixture.topic.lock().accepts_events(partition));
     fixture.run_seconds(1);
     let reports = fixture.take_reports();
-    // These two reports tell the relay that the whole topic, or one partition, accepts events again.
+    // The fixture names each report with a word. "announced" tells the relay that the whole topic accepts events again, and "relane"
+    // that one partition does.
     let is_announced = reports.iter().any(|it| it == "announced" || it == "relane");
 
     let state = fixture.topic.lock();
