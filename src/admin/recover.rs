@@ -5,7 +5,7 @@
 //! A `RelayView` combines the stored state with the current tables and slot. It is *untrusted* if it was restored from a
 //! dump, because its snapshots and positions may belong to another server. A `Progress` describes a table's processed
 //! rows by a snapshot, and its default covers no rows. The state's *checkpoint* says whether the relay reads its slot or its tables,
-//! and at which position.
+//! and at which position. The state also has an *entry* for each table, which holds that table's progress, pin and receipt horizon.
 
 use std::sync::Arc;
 
@@ -162,6 +162,7 @@ pub async fn plan(
             skipped.push(SkippedRows::between(table, &state_before, state));
         }
     }
+    // Count the skipped rows for the notice, without appending a reason to its text.
     let reason_suffix = "";
     let skipped = SkipNotice::count(&session, source, catalog, &skipped, reason_suffix).await;
 
@@ -203,7 +204,7 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
         }
     }
 
-    // Taking ownership of the state fences the running session.
+    // Taking ownership of the state fences the running session. `holder` is the new owner's handle for changing the parked events.
     let holder = transaction.take_ownership(&mut view.state, &view.catalog).await?;
     if !view.stored.is_trusted {
         // Parked events from a dump have another server's positions and table OIDs, so both are reassigned.
@@ -211,7 +212,8 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
         holder.detect_renamed_tables(&session, &view.catalog).await?;
     }
     if !view.stored.is_trusted || request.options.skip {
-        // The rows that are visible in the start snapshot were never meant to be sent.
+        // The stored *start snapshot* identifies the rows that predate the relay, and were never meant to be sent. It is outdated after a
+        // restore or `--skip`, so replace it with the requested snapshot, or clear it if none was requested.
         transaction
             .set_start_snapshot(request.new_progress.as_ref().map(|from| &from.snapshot))
             .await?;
@@ -268,6 +270,7 @@ impl RecoveryRequest {
         let skips_slot_backlog =
             self.options.skip && (has_slot || config.source.mode == SourceMode::Wal);
         if is_slot_lost || skips_slot_backlog {
+            // This switches the relay to reading its tables, and pins them all, because they may have rows that the slot never sent.
             view.state.abandon_slot(PIN_REASON);
         }
         // `replaced_at` records when the relay found its slot invalidated, recreated or advanced. This recovery resolves that incident.
@@ -294,12 +297,13 @@ impl RecoveryRequest {
     /// Applies the new progress, the condition and the excluded events to one table.
     ///
     /// A `Selection` is an SQL condition that restricts the backfill of a pinned table. An entry's `closed_gap` remembers a
-    /// finished backfill, which the relay may have to repeat.
+    /// finished backfill. The relay repeats that backfill if the slot sends one of its rows again, but not the later rows of that key.
     fn apply_to_table(&self, state: &mut State, table: &Table) {
         let oid = table.oid;
         let new_progress =
             if self.options.selects(table) { self.new_progress.as_ref() } else { None };
-        // The operator's condition never excludes an unprocessed row. The newline ends any `--` comment in it.
+        // The backfill sends the rows that match the operator's condition, and every unprocessed row. The newline ends any `--` comment
+        // in the condition. `scope` applies the restriction only to the existing rows, so that no later row is left out.
         let selection = self.options.condition.as_ref().map(|condition| Selection {
             condition: format!(
                 "({condition}\n) OR {}",
@@ -339,8 +343,8 @@ impl RecoveryRequest {
             if self.options.skip || selection.is_some() {
                 state.edit_entry(oid, |entry| entry.closed_gap = None);
             }
-            // Clearing `mark` makes a polling relay go by the new progress instead of the status column. The relay returns to that
-            // column once it has marked the rows that the progress covers.
+            // `mark` names the status column by which the table is polled. Clearing it makes the relay go by the new progress instead. The
+            // relay returns to that column once it has marked the rows that the progress covers.
             state.edit_entry(oid, |entry| {
                 entry.progress = new_progress.clone();
                 entry.mark = None;
@@ -353,6 +357,7 @@ impl RecoveryRequest {
             });
         }
 
+        // Leave the excluded events out of any repeat of the finished backfill, and out of the pending backfill.
         let exclusions = || {
             excluded_ids
                 .iter()
@@ -363,7 +368,7 @@ impl RecoveryRequest {
                 closed_gap.pin.selections.extend(exclusions());
             }
         });
-        // The pin is changed in place, so that a backfill in progress continues from its cursor.
+        // The pin is edited rather than replaced, so that a backfill in progress continues where it has stopped.
         state.edit_pin(oid, |pin| {
             pin.repair = Repair::Requested;
             pin.selections.extend(exclusions());

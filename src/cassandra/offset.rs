@@ -24,7 +24,7 @@ const MICROS_PER_MINUTE: i64 = 60_000_000;
 const VERSION_MASK: u64 = 0xF000;
 const VERSION_1: u64 = 0x1000;
 /// The ages in minutes at which to split a range whose rows are probably recent. They go from about eight years down to
-/// about an hour, and end with the start of the next minute.
+/// about an hour. The last age, -1, stands for the start of the next minute.
 const SPLIT_AGES_MINUTES: [i64; 6] = [1 << 22, 1 << 18, 1 << 14, 1 << 10, 1 << 6, -1];
 
 /// A time-based UUID that sorts as it does in a `timeuuid` column.
@@ -183,6 +183,7 @@ pub fn split_points((after, until): (Offset, Offset), likely_minute: Option<i64>
     points
 }
 
+/// Returns the wall-clock time that lies `duration` before now.
 pub fn ago(duration: Duration) -> Timestamp {
     Timestamp::from_micros(Timestamp::now().as_micros().saturating_sub(micros(duration)))
 }

@@ -90,6 +90,7 @@ impl AvroPartEncoder {
         // Try the topic's schema versions until one can encode the input. Depending on the framing, a version's ID is in its
         // `prefix`, with which the output starts, or in its `headers`, which are the values of the framing's headers.
         let selected = subjects.try_versions(topic_name(destination), |version| {
+            // An error from this closure makes `try_versions` move on to the next version.
             let encoded = version.avro().map(|schema| {
                 if self.is_json {
                     schema.encode_json(&version.prefix, bytes, self.optional_members)

@@ -142,7 +142,8 @@ impl<'a> Walk<'a> {
             messages: rng.random_bool(0.5) && !seed.is_multiple_of(3),
             is_recoverable: seed.is_multiple_of(3),
             retention: rng.random_bool(0.3),
-            // The database has a generator of its own, so that `CHAOS_DATABASE` changes nothing else.
+            // The variable `CHAOS_DATABASE` can fix the database's configuration. A random configuration comes from a separate generator,
+            // seeded with the inverted seed, so that setting the variable does not shift the walk's other random choices.
             database: (options.database.clone())
                 .unwrap_or_else(|| Database::random(&mut StdRng::seed_from_u64(!seed))),
         };
@@ -253,7 +254,8 @@ impl<'a> Walk<'a> {
         let sends_existing = self.rng.random() && is_init_enabled;
         let first_sink = 0;
         self.add_relay(polls, first_sink, sends_existing)?;
-        // Actions change the type of a spare outbox column. This drops that column from the schedule table, where it would not match.
+        // If there is a table for scheduled events, this drops its copy of the outbox column `note`. Later actions change that column's
+        // type only in the outbox, so the two tables would no longer match.
         self.prepare_schedule()?;
         self.await_streaming();
         Ok(())
@@ -278,6 +280,7 @@ impl<'a> Walk<'a> {
         // Commit a few events just before the action, so that events are in flight.
         self.write()?;
         if !(action.run)(self, index)? {
+            // The action was impossible.
             self.step -= 1;
             // Remove the step's heading, unless the action has logged something after it.
             if self.step_log.len() == log_len_with_heading {
@@ -300,6 +303,7 @@ impl<'a> Walk<'a> {
 
     /// Ends the faults that are due, restarts missing instances, and usually applies the fixes that the relays report.
     pub fn let_relays_work(&mut self) -> Result {
+        // Half of the time, the application commits a few more events.
         if self.rng.random() {
             self.write()?;
         }
@@ -339,12 +343,14 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Reopens the walk's own SQL sessions, for example after PostgreSQL has restarted.
     pub fn reconnect(&mut self) -> Result {
         self.sql = self.server.connect()?;
         self.application = self.server.connect_as_application()?;
         Ok(())
     }
 
+    /// Returns the indexes of the relays that `pgoutbox drop` has not removed, whether or not they are running.
     pub fn live_relays(&self) -> Vec<usize> {
         (0..self.relays.len()).filter(|&relay| !self.relays[relay].dropped).collect()
     }

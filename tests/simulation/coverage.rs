@@ -42,7 +42,7 @@ situations! {
     Nack, ResetInFlight, SinkFull, DeniedTopic,
     // A dead letter reached its topic, or a session was reopened to use a new partition.
     DeadLetterSent, NewPartition,
-    // The store held a parked event, one without a route, a copy of a halted event, or a dead letter.
+    // The store held a parked event, a parked event without a route, a halted event (stored only for operators to see), or a dead letter.
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored,
     // A rejected event was dropped by policy, or a parked one was delivered.
     Discarded, DeliveredFromStore,
@@ -64,19 +64,19 @@ situations! {
     CarriedReceipts,
     // Parked events got new routes, or one key had parked events both with and without a route.
     Rerouted, UnroutedAndRouted,
-    // A backfill parked events, or began while later events were parked.
+    // A backfill, which the simulation calls a *table read*, parked events, or began while later events were parked.
     TableReadParked, TableReadBeforeParked,
     // No destination accepted events, or the core probed the destinations behind a full window.
     Outage, Lookahead,
-    // Unsent events were purged from a client, or a skip warned that its events may have been delivered.
+    // Unsent events were purged from a sink's client, or an operator who skipped events was warned that they may have been delivered.
     Withdrawn, SkippedInDoubt,
-    // A circuit breaker opened, a request timed out, or other topics were checked while one was degraded.
+    // A circuit breaker opened, a request timed out, or a check proved that a hanging, slow or failing topic did not block other events.
     BreakerOpen, TimedOut, Isolated,
     // A resend resumed after an interruption, left a key incomplete, or completed such a key.
     ResendRestarted, KeyIncomplete, KeyRepaired,
     // The WAL budget forced parking, that parking reached its limit, or it let the slot advance.
     WalPressure, ParkingCapped, SlotReleased,
-    // A resend waited for commits to become visible, or for earlier events to be confirmed.
+    // A resend waited until its queries could see the commits that were already streamed, or until earlier events were confirmed.
     ResendAwaitedVisibility, ResendAwaitedBacklog,
     // The configuration changed in a history in which one process had taken over from another.
     ReconfiguredAfterTakeover,

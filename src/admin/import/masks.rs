@@ -19,7 +19,8 @@ pub(super) fn reject_masked_columns(
     router: &EventRouter<'_>,
     tables: &Tables,
 ) -> Result<(), ConfigError> {
-    // A placement adds a further column to the message, for example as a header.
+    // A *placement* is an entry of the EventRouter's `table.fields.additional.placement`. It adds a further column to the message, for
+    // example as a header.
     let additional_columns: Vec<&str> =
         router.placements.iter().map(|it| it.column.as_str()).collect();
     let mut sent_columns = additional_columns.clone();

@@ -51,7 +51,7 @@ pub(super) struct Overlap {
 
 /// What a session has once it owns the stored state.
 pub(super) struct Takeover {
-    /// The handle through which the session writes the state.
+    /// The handle through which the session writes the state. Its `holder` has the session's epoch, and gives access to the parked events.
     pub(super) owner: StateOwner,
     pub(super) catalog: Catalog,
     /// The tables that the session must leave out, because it could not find out which of their rows are already parked.
@@ -107,7 +107,7 @@ impl Postgres {
         // A trial that only prints its events must not advance the position of another relay.
         deployment::check_trial_may_use_state(session, context.config, &view.stored).await?;
 
-        // Update the state in memory.
+        // Update the state in memory. Its *deployment* describes the relay that uses it: whether that is a trial, and which sinks it has.
         deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
@@ -141,9 +141,11 @@ impl Postgres {
                 leased_at,
             );
         }
+        // The store calls PostgreSQL's WAL functions only in a streaming session, because polling must work on servers that lack them.
         owner.holder.is_streaming = action == SessionAction::Stream;
 
-        // The overlap's digests stay valid only if no other session and no server restart came in between.
+        // The overlap's digests stay valid only if no other session and no server restart came in between. Each takeover adds 1 to the
+        // epoch, and `server_run` changes whenever PostgreSQL restarts.
         let epoch = owner.holder.epoch;
         let server_run = &owner.holder.server_run;
         let last_session = self.overlap.last_session.replace((epoch, server_run.clone()));
@@ -190,8 +192,9 @@ impl Postgres {
 
 /// Records in the stored state which tables have parked events that the backfill will overtake.
 ///
-/// A backfill is queued ahead of the events that were parked from the stored position on, although these may be older than its rows. A key
-/// then ends on an outdated event until the slot streams the newer ones. If the slot is lost first, this record has the backfill repeated.
+/// The backfilled rows are delivered before any event that was parked at or after the checkpoint's position, even if that event is
+/// older. Consumers then receive an outdated event of that key last, until the slot streams the key's newer events again. If the slot is
+/// lost before that, this record makes the relay repeat the backfill.
 async fn note_overtaken_events(
     session: &SqlSession,
     owner: &mut StateOwner,
@@ -218,7 +221,7 @@ async fn announce_loading(
     slot: &str,
 ) -> Result<(), Failure> {
     let events = parked::totals(session, slot).await?.events;
-    // A halted relay stays halted until it gets past the cause.
+    // After a recurring failure, the status is `halted`. It must stay so until a session gets past that failure.
     if events >= MANY_PARKED_EVENTS && !context.has_recurring_failure {
         let reason = format!("reading {events} parked events; delivery then starts automatically");
         info!("{reason}");
@@ -262,6 +265,7 @@ fn log_state_changes(
             "the slot is lost, so polling starts with a backfill; deleted rows and logical messages cannot be recovered"
         );
     }
+    // `replaced_at` is when the relay found its slot invalidated, recreated or advanced. A time that is already stored was logged before.
     let stored_replaced_at =
         stored.current_state().and_then(|previous| previous.checkpoint.replaced_at);
     let is_newly_replaced = stored_replaced_at != state.checkpoint.replaced_at;

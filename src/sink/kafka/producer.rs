@@ -199,7 +199,8 @@ impl ProducerContext for Callbacks {
 
         topic.lock().on_acknowledged(partition as usize, offset);
         // After a broker has rejected a batch, its events are *suspects*, and are retried one at a time to find the one at fault. This
-        // acknowledgement clears this event. It also removes the lane's earlier suspects, which the relay has evidently set aside.
+        // event was accepted, so it is no longer a suspect. The lane's earlier suspects are forgotten too: a lane is sent in order, so the
+        // relay is no longer retrying them.
         failures::clear_suspects_up_to(&mut self.shared.suspects.lock(), id, lane);
 
         let outcome = match u64::try_from(offset) {

@@ -96,7 +96,8 @@ mod tests {
         let start = Instant::now();
         nacks.on_nack(&envelope_to("full"), start);
 
-        // Offer a message every millisecond for 10 s. Four pass while the backoff grows, and then one per second.
+        // Offer a message every millisecond for 10 s. Four pass while the backoff doubles, at 50, 150, 350 and 750 ms. From 1,550 ms on,
+        // one passes per second, which makes nine more.
         let times = (0..10_000).map(|millis| start + Duration::from_millis(millis));
         assert_eq!(times.filter(|now| nacks.admit(&envelope_to("full"), *now)).count(), 13);
         assert!(nacks.admit(&envelope_to("other"), start));

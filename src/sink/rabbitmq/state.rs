@@ -226,10 +226,11 @@ impl PublishState {
                 self.progress_at = Some(now);
                 self.reports.push(Report::Unblocked { destination: None });
             }
+            // A timer fires about once per second. `server` is the broker's address, for error messages.
             BrokerEvent::Tick(server) => self.on_tick(&server, now),
             BrokerEvent::ChannelClosed { is_about_message } => {
                 let unconfirmed = self.close_channel(Phase::OpeningChannel);
-                // Either these messages or their exchanges must now pass a probe, depending on which the broker blames.
+                // If the broker's reply code blames a message, each of these messages must pass a probe. Otherwise their exchanges must.
                 self.destinations.on_channel_closed(is_about_message, &unconfirmed, now);
                 let delay = if self.retries > 0 {
                     backoff(self.retries, FailureClass::Transient)
@@ -283,6 +284,7 @@ impl PublishState {
         }
         let number = deliver(&mut self.reports);
         if matches!(self.phase, Phase::Open) {
+            // If this is still `None`, the reports include the reset from `open`, so the relay may send once it has taken them.
             self.required_reports.get_or_insert(number);
         }
     }
@@ -294,7 +296,8 @@ impl PublishState {
         waiting + self.unconfirmed.len() + probing
     }
 
-    /// Calls `publish_or_defer` for the messages that were waiting for a probe, and then for the newly accepted ones.
+    /// Publishes as many messages as possible: first those that were waiting for a probe, and then the newly accepted ones. A message that
+    /// [`Self::route`] hands back must wait for the running probe, and is queued in `awaiting_probe`.
     fn dispatch(&mut self, now: Instant) {
         while let Some(message) = self.awaiting_probe.pop_front() {
             if let Some(message) = self.route(message, now) {
@@ -339,6 +342,7 @@ impl PublishState {
             PublishDecision::Publish => {
                 self.report(id, Outcome::Returned(error::nack_failure(envelope)));
             }
+            // `failed_probes` counts the destination's earlier failed probes. Each lengthens the timeout, so that a slow queue can pass.
             PublishDecision::Probe(failed_probes) => {
                 self.probe = Some((id, envelope.clone()));
                 self.actions.push(Action::Probe(message, failed_probes));

@@ -51,6 +51,7 @@ impl<'a> OutboxTables<'a> {
         let router = Router::new(config);
         for table in &all {
             router.check_columns(&table.shape)?;
+            // The role needs the SELECT privilege, and must not be subject to row-level security. `select_fix` has the SQL for that.
             if !table.may_select() {
                 let role = session.query_one("reading the role", "SELECT current_user::text", &[]);
                 let fix = table.select_fix(role.await?.get(0));

@@ -87,6 +87,7 @@ impl DropTarget {
         slot_session: &SqlSession,
         name: &str,
     ) -> Result<Option<(String, String)>, Failure> {
+        // `state_tables` lists the tables that exist in the schema `pgoutbox`.
         if self.state_tables.contains(&"parked")
             && let parked @ 1.. = relays::undelivered_events(session, name).await?
         {
@@ -118,9 +119,9 @@ impl DropTarget {
         }
 
         let Some(RelayView { stored, state, catalog, .. }) = &view else { return Ok(None) };
-        // After a backfill, the slot may stream some of the backfilled rows again, which is called the *overlap*. Dropping the slot cuts
-        // the overlap short, so a backfill may have to be repeated. `end_overlap` pins such tables in this copy of the state, so that
-        // their rows count as undelivered.
+        // After a backfill, the slot may stream the backfilled rows again, which is called the *overlap*. If the slot is dropped partway
+        // through, a key's last delivered event can be an old one, and only repeating the backfill would correct that. `end_overlap` pins
+        // the affected tables in this copy of the state, so that their rows count as undelivered.
         let state = &mut state.clone();
         state.end_overlap();
         // If the relay streams from a usable slot, that slot has all undelivered events of the tables that are not pinned, and was dealt

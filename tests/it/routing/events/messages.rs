@@ -216,7 +216,8 @@ async fn rabbitmq_payloads_are_unchanged_in_every_placement(version: RabbitVersi
     );
 }
 
-/// Creates an outbox whose `shard` column holds an event's Kafka partition, and whose `written` column its timestamp.
+/// Creates an outbox whose `shard` column holds an event's Kafka partition, and whose `written` column holds its timestamp. The names
+/// `shard` and `shards` in these tests have nothing to do with sharded relays.
 const CREATE_OUTBOX_WITH_PARTITION: &str = "
     CREATE TABLE outbox (id int PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text,
       payload text, shard int, written timestamptz)";
@@ -241,7 +242,8 @@ async fn a_message_has_the_partition_and_time_of_its_row(server: Server) {
                   (2, 'shards', 'ord-1001', 'Paid', '', 3, NULL), (3, 'shards', 'ord-1001', 'Paid', 'v', NULL, NULL)";
     let records = fixture.insert_and_read(insert, 3).await;
 
-    // Row 3 names no partition, and its key hashes to 6. Row 2 has no time, and gets that of its commit.
+    // Row 3 names no partition, and Kafka's default partitioner maps its key to partition 6 of 12.
+    // Row 2 has no time, and gets that of its commit.
     let partitions: Vec<i32> = records.iter().map(|record| record.partition).collect();
     assert_eq!(partitions, [11, 3, 6], "without one, the key's");
     // This is row 1's `written` in milliseconds since the Unix epoch.

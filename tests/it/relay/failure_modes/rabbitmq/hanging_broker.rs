@@ -25,6 +25,7 @@ const ROWS: usize = 16_000;
 const PADDING_BYTES: usize = 2000;
 
 async fn a_hanging_rabbitmq_causes_no_replication_timeout(version: RabbitVersion) {
+    // No other test uses `broker` meanwhile, so it can be suspended. `rabbit` is a virtual host on it, with an arbitrary name.
     let broker = PrivateRabbit::from_pool(version).await;
     let rabbit = Rabbit::create_on(broker.node(), /* name hint */ "a07");
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {

@@ -6,6 +6,9 @@
 //!
 //! `insert_events` takes a table, an event type and a range of event IDs. `stop` takes the name of the signal to send. In the
 //! audit's report, `unaccounted` lists the processed rows that lack a receipt.
+//!
+//! `scenario.init` runs `pgoutbox init`, and `json_output` runs the named command and parses its JSON report. The last argument of both
+//! holds further command-line arguments. `traced_state` returns the state that `pgoutbox trace` reports for an event.
 
 use serde_json::{Value, json};
 
