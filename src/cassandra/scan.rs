@@ -24,7 +24,7 @@ use crate::primitives::failure::Failure;
 pub struct Scan {
     /// Reads several buckets, and merges their rows in offset order.
     pub reader: MergeReader,
-    /// Ranges of misplaced rows to merge in, which are outside the configured buckets, by the minute of their offsets.
+    /// The ranges of stray rows that the scan must read in addition to the regular buckets. The key is the minute of the rows' offsets.
     pub strays: BTreeMap<i64, Vec<BucketRange>>,
     /// The partitions to read, each with its floor.
     partitions: Vec<(u32, Offset)>,
@@ -89,7 +89,7 @@ impl Scan {
     /// Advances towards `to`, possibly without finding a row. After a failure, the call can be repeated.
     pub async fn next(&mut self, to: Cursor) -> Result<Chunk, Failure> {
         let Cursor { minute, after } = self.cursor;
-        // Skipping must stop at the next minute with misplaced rows, because the skipper does not see them.
+        // Skipping must stop at the next minute with stray rows, because the skipper does not see them.
         let skip_to =
             self.strays.range(minute..).next().map_or(to.minute, |(next, _)| to.minute.min(*next));
         // Skipping is possible only at the start of a minute, and only after a read has found nothing.
@@ -136,6 +136,7 @@ impl Scan {
             until: range.until.min(until),
             ..range
         };
+        // If a range is too expensive for one query, the reader splits it most finely within this minute, where its rows should be.
         let likely_minute_of_offsets = Some(minute);
         self.reader.open(minute_ranges.map(unread_part), likely_minute_of_offsets);
         self.open_to = Some(end);

@@ -1,7 +1,7 @@
 //! Implements `pgoutbox verify`, which reads Kafka topics back and compares them with the outbox tables.
 //!
-//! `admin::verify` does the comparison. This module shows its progress and prints its report, which the submodules
-//! format as text.
+//! `admin::verify` does the comparison. This module shows its progress and prints its report. `lines` formats the ordinary report as
+//! text, with the sections that `receipts` derives from the events' receipts. `migration` formats the report of `--migration`.
 
 mod receipts;
 mod lines;
@@ -111,6 +111,7 @@ impl VerifyArgs {
             return print(&format!("{json}\n")).map_err(output_failure);
         }
         let lines = format_text(report);
+        // A scrolling screen prints below the earlier output, instead of redrawing it.
         Screen::scrolling().show(&lines).map_err(output_failure)
     }
 

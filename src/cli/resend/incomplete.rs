@@ -36,6 +36,7 @@ impl ResendArgs {
         // Several entries can share a resend. Each item has the options of one resend, and the entries that it should repair.
         for (options, mut covered_entries) in ResendOptions::plan_repairs(&entries) {
             let resend = async {
+                // There is no plan if the options neither have a filter nor ask for all events.
                 let Some(plan) = jobs.plan(&ResendOptions { rate: self.rate, ..options }).await?
                 else {
                     return Ok(());
@@ -45,6 +46,7 @@ impl ResendArgs {
             if let Err(failure) = resend.await {
                 first_failure.get_or_insert(failure);
             } else if !self.dry_run {
+                // The latest job is the resend that has just ended. If an operator has canceled it, start no further ones.
                 let job = jobs.latest().await?;
                 if job.is_canceled {
                     break;

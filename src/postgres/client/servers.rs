@@ -140,7 +140,8 @@ impl Servers {
     /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a failure that an operator must
     /// fix, such as a wrong password, is not hidden by trying the next server.
     pub fn record_failure(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
-        // A password that has worked before may be rejected briefly while it is rotated, so that failure is retried.
+        // A password may be rejected briefly while it is rotated, so that failure is retried. `record_rejection_and_check_rotation` returns
+        // true if an earlier login has succeeded and the rejections began only recently.
         let can_password_change = server
             .password_source
             .as_ref()

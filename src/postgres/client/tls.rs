@@ -3,6 +3,9 @@
 //!
 //! This module does no socket I/O, so that the asynchronous SQL connections and the blocking replication connections can
 //! share it.
+//!
+//! `context` builds the OpenSSL context. `chain` verifies the server's certificate chain, and `name` its host name. `failures` turns TLS
+//! errors into failures with a fix, and `fallback` decides whether to try again with the other choice of encryption.
 
 mod chain;
 mod context;

@@ -9,6 +9,9 @@
 //! | `Adopt` | Another client created the slot, and the relay creates state for it |
 //! | `RunFromTables` | The relay first backfills its tables, and creates its slot afterwards |
 //! | `NotInitialized`, `Stop` | The relay cannot start until it has been initialized or recovered |
+//!
+//! A finding's *subject* is the object that it is about, such as "slot `orders`". `Finding::from_failure_with_leading_subject` takes the
+//! subject from the start of the failure's message.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -77,6 +80,7 @@ pub async fn check(
             .as_ref()
             .is_some_and(|it| slot_incompatibility(name, it, &settings.dbname).is_none())
     {
+        // The obstacle is the reason, if any, why an automatic recovery would be unsafe.
         let obstacle = recovery::obstacle(session, settings, view).await?;
         let lost = Finding::from_failure_with_leading_subject(lost);
         *recovers_slot = obstacle.is_none();
@@ -104,7 +108,7 @@ pub async fn check(
         }
         // There is no decision if the state tables are unusable. That error was reported above, and must be fixed before the slot.
         (None, None) if decision.is_none() => {}
-        // The relay starts with a backfill, and has no use for a slot until then.
+        // The relay starts with a backfill, and needs no slot until that backfill has caught up.
         (None, _) => {
             let message = "`run` creates it once the backfill has caught up";
             findings.push(Finding::ok(format!("slot `{name}`"), message));

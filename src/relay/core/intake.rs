@@ -13,7 +13,8 @@
 //! *holds the event back*. `release_key` returns the events that it has held back, and `Parker::release_live` then sends
 //! each of them, or keeps it if its key or destination is blocked.
 //!
-//! A batch's `share` is its reservation of window memory.
+//! A batch's `share` is its reservation of window memory. `cx.acks` numbers the events, and derives the position to confirm from those
+//! that are settled.
 
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ impl Intake {
 
     /// Runs the lookahead's periodic work, if there is a lookahead. Returns whether it cannot read on for lack of window memory.
     pub(super) fn tick_lookahead(&mut self, cx: &mut Context<'_>, parker: &mut Parker) -> bool {
-        // A probe is an event that the lookahead has sent to test a destination. It retries those that were rejected.
+        // A *probe* is an event that the lookahead has sent to test a destination. The lookahead retries the probes that were rejected.
         let rejected = parker.take_rejected_probes();
         let Some(lookahead) = &mut self.lookahead else { return false };
         lookahead.on_tick(cx, parker, rejected);
@@ -146,7 +147,8 @@ impl Intake {
                         // The event is left out, but still counted, so that later events keep their places.
                         self.ordinal += 1;
                     } else if is_backfilled && parker.has_skipped() {
-                        // An operator may have skipped events in this session, and repeating this one could undo that.
+                        // An operator may have skipped events in this session. If this event is among them, repeating it would deliver it
+                        // after all. Leave it to a new session, which reads the skipped events from the store.
                         self.needs_reopen = true;
                         self.has_discarded = true;
                     } else {
@@ -246,7 +248,7 @@ impl Intake {
             // No message can be built from the event, for example because its payload fails schema validation.
             Routed::Undeliverable(event) => {
                 let number = cx.acks.register_event();
-                // An earlier session may have parked the event without confirming it.
+                // An earlier session may have parked the event without confirming it. If so, this call settles it and returns true.
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
@@ -274,7 +276,8 @@ fn on_position_reached(cx: &mut Context<'_>, parker: &mut Parker, position: Posi
     // A setback is a failure at a certain position that has kept the relay halted across sessions. It is over once the
     // stream has passed that position.
     cx.pipeline.setback.take_if(|setback| setback.position < position);
-    // A session may begin by reading events that are already parked. The position tells the parker when it is past those.
+    // A session may begin by rereading events that an earlier session has parked, so the parker checks each event for that. The position
+    // tells the parker when the stream has passed all such events.
     parker.on_position(position);
 }
 

@@ -131,6 +131,7 @@ impl Recorder {
         // `Remove` deletes parked events that have been delivered. Their receipts must be written first, or a crash between
         // the two jobs would leave an event with neither a parked row nor a receipt.
         let mut first_removal = jobs.iter().position(|job| matches!(job, StoreJob::Remove(..)));
+        // This sabotage ignores the removal, so that it can run before the receipts are written.
         if first_removal.is_some() && sabotage::active(Fault::RemoveBeforeReceipt) {
             first_removal = None;
         }
@@ -158,6 +159,7 @@ impl Recorder {
                 None => self.recorded = settled,
             }
         }
+        // This sabotage confirms the settled events without waiting for their receipts to be stored.
         if sabotage::active(Fault::ConfirmBeforeReceipt) { settled } else { self.recorded }
     }
 

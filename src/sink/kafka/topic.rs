@@ -44,7 +44,7 @@ pub(super) struct TopicState {
     /// The offset of each partition's last acknowledged record. It is negative if unknown.
     last_offsets: Vec<i64>,
     /// The sequence number, in the sink's mailbox of reports, of the first announcement with the current partition count. Events are
-    /// assigned to partitions only once the relay has read that report.
+    /// assigned to partitions only once the relay has read that report. It is `None` until that announcement is made.
     pub(super) announcement_number: Option<u64>,
     /// What is known about the largest batch that the topic accepts.
     pub(super) size_limit: SizeLimit,
@@ -240,7 +240,7 @@ impl TopicState {
         self.partition_counters.iter().any(|counters| counters.sent > counters.acked)
     }
 
-    /// Records that the producers were purged, so that nothing is in flight.
+    /// Records that nothing is in flight, because the sink has made its producers discard their unacknowledged events.
     pub(super) fn clear_in_flight(&mut self) {
         for counters in &mut self.partition_counters {
             counters.sent = counters.acked;
@@ -400,6 +400,7 @@ mod tests {
         topic.learn_partitions(2);
         topic.adopt_pending_count();
         assert_eq!(topic.partition_counters.len(), 2);
+        // The total still includes the 10 events of each of the 6 original partitions.
         assert_eq!(topic.acked(), 60);
         assert!(!topic.has_in_flight());
     }

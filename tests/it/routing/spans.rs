@@ -116,6 +116,7 @@ async fn a_span_is_named_after_the_topic_template_and_counted_if_rejected(server
     relay.wait_for_log(&["the collector rejected 1 span: too old"]).await;
     assert_eq!(relay.counter("pgoutbox_spans_total", &["failed"]).await, 1.0);
     let request = collector.requests.lock().pop().unwrap();
+    // The header's value was percent-decoded, and the empty `OTEL_EXPORTER_OTLP_TRACES_HEADERS` did not override it.
     assert_eq!(request.headers()["token"], "a b");
     let exported = TracesData::decode(&**request.body()).unwrap().resource_spans.remove(0);
     assert_eq!(exported.scope_spans[0].spans[0].name, format!("send {template}"));

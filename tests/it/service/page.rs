@@ -5,6 +5,9 @@
 //! `#happened` the recent activity.
 //!
 //! The relay is named `orders`, and its sink `out`. `database.insert` takes an aggregate type, a key and an event number.
+//!
+//! The submodule `attacks` tests that cross-site and unauthenticated requests are rejected, and `gaps` tests the list of tables with a
+//! gap. `pictures` takes the screenshots for the README.
 
 mod attacks;
 mod gaps;

@@ -57,6 +57,7 @@ enum Receiver {
 impl Receiver {
     /// Returns the number of every event received so far, in order of arrival.
     async fn received_numbers(&mut self) -> Vec<u32> {
+        // The HTTP and NATS readers can skip their first messages, but here they read from the start.
         let skipped_messages = 0;
         match self {
             Self::Kafka(topics) => Reader::new(topics)
@@ -111,6 +112,7 @@ async fn kafka() -> Setup {
 
 async fn rabbitmq() -> Setup {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "conformance");
+    // Give the relay's user all permissions in the virtual host, and create the queue `q` without any queue arguments.
     rabbit.allow_everything();
     rabbit.create_queue("q", QueueKind::Classic, json!({}));
     let proxy = Proxy::start(port_of_url(&rabbit.relay_url())).await;
@@ -254,6 +256,7 @@ async fn a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_
     proxy.freeze();
     outbox.insert_many(200..600).await;
     relay.wait_status("a full window", |it| it["events_received"].as_u64() >= Some(300)).await;
+    // The event number 1000 is arbitrary.
     database.insert("healthy", "a", 1000).await;
     relay.wait_printed(1).await;
     let status =

@@ -57,7 +57,9 @@ pub(super) enum PinChange {
     Target(Arc<Table>, BackfillTarget),
     /// The stream has brought all rows up to this progress, so the pin is removed.
     Rejoin(Progress),
+    /// The survey has failed or is blocked, and the pin records why.
     Error(Failure),
+    /// The survey has succeeded, so any earlier error is removed. The table stays pinned.
     ClearError,
 }
 
@@ -87,7 +89,8 @@ impl PinnedTables {
             } else if State::awaits_backfill(source, table)
                 && !sabotage::active(Fault::StreamPastBlockedGap)
             {
-                // The backfill can start only after the publication or the table's columns are repaired.
+                // Unlike above, the backfill can start only after an operator has repaired the publication or the table's columns. The
+                // table is held meanwhile. The sabotage omits that, so that newer rows overtake the gap.
                 held.extend(&table.member_oids);
                 obstacle = obstacle.or_else(|| backfill_obstacle(config, state, table));
             } else if table.may_select()
@@ -101,7 +104,7 @@ impl PinnedTables {
         }
 
         // A table with a gap may have been renamed to a name that is not configured. Its older rows still arrive from the slot under the
-        // configured name, so they must be held too.
+        // configured name, so they must be held too. The sabotage lets them stream ahead of the backfill.
         for table in catalog.unconfigured.values() {
             if !sabotage::active(Fault::StreamRenamedGap)
                 && let Some(name) = state.renamed_with_gap(source, catalog, table)
@@ -116,8 +119,8 @@ impl PinnedTables {
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.member_oids));
 
-        // While the overlap lasts, the reader must notice if it sends a backfilled table's rows again.
-        // `closed_gaps` gives it each table's latest backfill for that purpose.
+        // During the overlap, the reader must notice when it sends a row that a backfill has already passed (step 7 above). For that, it
+        // gets a `GapWatch`, a summary of the table's latest backfill, in `closed_gaps`.
         permit.closed_gaps.clear();
         if permit.overlap.is_some() {
             for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
@@ -240,6 +243,7 @@ impl PinnedTables {
         if is_surveying { None } else { reason.zip(self.ready_at) }
     }
 
+    /// Returns the survey outcomes, except those of the tables that [`Self::report_gaps`] has logged and left to an operator.
     fn unreported_outcomes(&self) -> impl Iterator<Item = &(Arc<Table>, SurveyOutcome)> {
         self.outcomes.iter().filter(|(table, _)| !self.reported.contains(&table.oid))
     }
@@ -262,6 +266,7 @@ impl PinChange {
         match self {
             Self::Target(table, target) => {
                 if !target.is_empty() {
+                    // Remember where this backfill starts, in case it has to be repeated.
                     state.record_backfill_start(table, &target.progress.snapshot);
                 }
                 state.set_backfill_target(oid, target);
@@ -281,6 +286,7 @@ pub fn next_session(
     catalog: &Catalog,
     has_usable_slot: bool,
 ) -> SessionAction {
+    // The sabotage abandons even a usable slot, without delivering the events that remain in it.
     let is_lost = !has_usable_slot || sabotage::active(Fault::DropUndrained);
     if source.mode == SourceMode::Table && state.checkpoint.source == Source::Slot && is_lost {
         state.abandon_slot("the slot was lost before the switch to polling");
@@ -295,7 +301,7 @@ pub fn next_session(
 /// at this same LSN, the ordinals continue after it.
 pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Position {
     let backfill_lsn = if sabotage::active(Fault::NumberBackfillLast) {
-        // This is far beyond any real position.
+        // The sabotage uses an LSN far beyond any real one, so that backfilled events sort after the newer, streamed ones.
         u64::MAX / 2
     } else {
         slot_position.as_u64().saturating_sub(1)

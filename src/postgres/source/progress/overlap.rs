@@ -41,7 +41,7 @@ impl BackfillOverlap {
     pub fn add_stored(&mut self, stored: &ParkedEvent, repeated_keys: &mut HashSet<u64>) {
         let digest = digest(&stored.event);
         let shape = &stored.event.shape;
-        // The backfill may have recorded this event too, and it must not count twice.
+        // `Digests` counts occurrences. If the backfill has recorded this event too, remove that occurrence, so that it counts only once.
         self.settled.remove(digest);
         let is_skipped_or_dead =
             stored.state != ParkedState::Parked || stored.dead_letter_cause().is_some();
@@ -79,9 +79,12 @@ impl BackfillOverlap {
             }
             return Some(Change::Event(event));
         }
+        // `remove_event` uses up one occurrence of the event's digest, and returns whether there was one. The sabotage drops every event in
+        // the overlap, even if the backfill has never sent it.
         if self.discarded.remove_event(&event) || sabotage::active(Fault::DiscardOverlap) {
             return None;
         }
+        // No backfilled event is left to suppress, so the core can treat this as an ordinary event.
         if self.settled.distinct_count() == 0 {
             return Some(Change::Event(event));
         }
@@ -90,8 +93,9 @@ impl BackfillOverlap {
     }
 }
 
-/// The reader's view of a table's latest backfill. If the reader sends an old row that it could not suppress, that row's
-/// key is *rewound* to an old event. The stored state must record that first, as one of these stages:
+/// Lets the reader notice when it is about to send a row that is no newer than its table's latest backfill. Sending that row *rewinds*
+/// its key: consumers receive an old event after the newer ones from the backfill. Before the row is sent, the stored state must record
+/// the rewind as one of these stages:
 ///
 /// - `Rewound`: the slot will also bring the later rows of the key.
 /// - `MustRepeat`: after the row was written, the table was missing from the publication for a time. The slot may therefore lack the
@@ -99,8 +103,8 @@ impl BackfillOverlap {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GapWatch {
     pub(super) oid: u32,
-    /// Whether the backfill began within the overlap of an earlier one. The events of a key that the earlier overlap has rewound are no
-    /// longer suppressed, so even a row whose digest is known may be sent.
+    /// Whether this backfill began before the overlap of an earlier backfill had ended. The earlier overlap may have rewound a key, whose
+    /// later events must then all be sent again. The reader therefore cannot assume that a row with a known digest will be suppressed.
     pub(super) is_nested: bool,
     /// The ID of the transaction that published the table again, if a change of the publication caused the gap.
     closed_by: Option<u64>,
@@ -126,6 +130,8 @@ impl GapWatch {
 
     /// Returns the stage to store before a row of transaction `xid` is sent, or `None` if the stored stage suffices.
     pub(super) fn next_stage(&self, xid: u64) -> Option<GapStage> {
+        // The slot has no rows from the time when the table was missing from the publication. A streamed row from before the table was
+        // added again must therefore precede that gap. The sabotage ignores this case, so that a key can end on an old event.
         let predates_gap = self.closed_by.is_some_and(|closed_by| xid <= closed_by);
         let stage = if predates_gap && !sabotage::active(Fault::NeverRepeatBackfill) {
             GapStage::MustRepeat

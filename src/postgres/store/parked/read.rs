@@ -37,7 +37,8 @@ const MAX_SHAPES_SEARCHED: usize = 32;
 fn queues_query() -> String {
     // This subquery finds the rows of the slot `$1` at the `commit_lsn` and `ordinal` of `unit`.
     let rows_at_first_place = rows_at_place_sql("$1", "unit");
-    // Each place is converted to an array of two numbers, so that `min` can find the first of each queue.
+    // Each place is converted to an array of two numbers, so that `min` can find the first of each queue. Subtracting `0/0` turns an LSN
+    // into a number, and adding that number to `0/0` turns it back.
     format!(
         "SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
                 first.destination, first.id, first.code, first.reason, first.fix, first.class, first.attempts,
@@ -80,7 +81,8 @@ pub async fn queues(session: &SqlSession, slot: &str) -> Result<Vec<ParkedQueueS
         table: unescape_string(&row.table_name),
         key: unescape_key(row.key.as_deref()),
         first: Place { commit_lsn: row.commit_lsn, ordinal: row.ordinal },
-        // The stored fix is dropped if the destination has a backtick, because part of that name could be shown as a command.
+        // A fix encloses its commands in backticks, and may contain the destination's name. If that name has a backtick too, part of it
+        // could be mistaken for a command, so the fix is dropped.
         refusal: row.refusal.without_ambiguous_fix(&row.destination).to_refusal(),
         destination: unescape_string(&row.destination),
         id: unescape_string(&row.id),
@@ -220,9 +222,10 @@ async fn add_declarations(
 /// Selects a [`LoadedRow`] for each event to load. It finds the events without their values, and then reads those that fit.
 ///
 /// 1. `wanted` has the start of each page, from the LSNs in `$2` and the ordinals in `$3`. `nth` numbers the pages from 1.
-/// 2. `first` is the event at that place in the slot `$1`, which identifies the queue.
+/// 2. `first` is the event at that place in the slot `$1`, which identifies the queue. If several rows have that place, a parked one wins.
 /// 3. `unit` has up to `$4` events of that queue. That is one more than a page, and the extra event only supplies the next place.
 /// 4. `found` adds `total`, the running sum of the sizes. `$5` limits it, except for the very first event, whose `total` is its size.
+/// 5. `event` fetches each remaining row in full by its `ctid`. `OFFSET 0` keeps the planner from turning that lookup into a join.
 ///
 /// Step 3 must use the index `parked_unit`, which sorts by `unit_hash` and then by place. It therefore bounds `unit_hash` with `>=`
 /// and `<=`. With `=`, the planner would drop that column from the `ORDER BY`, and could choose the primary key, which sorts by

@@ -1,7 +1,7 @@
 //! Tests how `pgoutbox init` and its printed migrations create the schedule table, which holds events until they are due.
 //!
 //! Each event is identified by its event type, and is scheduled with a delay, which is negative if it is already
-//! overdue. `add_events` takes comma-separated types and uses the key `k`.
+//! overdue. `add_events` takes comma-separated types and that delay, so `add_events("a", "0")` schedules an event `a` that is due now.
 //! `fixture.init` and `run_command` return the command's output, or its error text. `wait_for_event_types` waits until
 //! the relay has printed the given number of events, and returns their types.
 //!

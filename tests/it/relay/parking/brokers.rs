@@ -175,6 +175,7 @@ impl TwoBrokerFixture {
         Self { settings, database, topics, rabbit }
     }
 
+    /// Returns a background writer that commits orders and payments for 20 aggregates. Stopping it returns the history of its events.
     fn workload(&self) -> Workload {
         Workload { types: &["order", "payment"], aggregates: 20, ..Workload::endless() }
     }
