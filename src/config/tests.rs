@@ -586,6 +586,7 @@ fn a_route_to_rabbitmq_has_an_exchange_and_a_routing_key() {
     };
     let key = vec![placeholder("event_type"), literal("."), placeholder("@xid")];
     assert_eq!(parts(0), (vec![literal("payments")], key));
+    // Route 1 sets neither, so it gets Debezium Server's defaults: an exchange that is named like the topic, and an empty routing key.
     let default = vec![literal("outbox.event."), placeholder("aggregate_type")];
     assert_eq!(parts(1), (default, vec![]), "as Debezium Server has it");
     assert_eq!(parts(2), (vec![], vec![literal("work")]));

@@ -52,6 +52,7 @@ pub struct World<'h> {
     /// The simulated source. Its `slot` is the confirmed position, and its `table_read` is an unfinished backfill.
     pub wal: Wal,
     pub store: MemoryStore,
+    /// The state of the resend job, as the database would store it.
     pub resend: StoredResend,
     /// What the checks have recorded about the current resend.
     pub resend_facts: ResendFacts,
@@ -135,6 +136,7 @@ impl<'h> World<'h> {
                         _ => None,
                     },
                 ),
+                // A *leaky* Kafka client reports messages as purged from its queue, and sends them anyway.
                 sends_withdrawn_messages: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },
@@ -190,8 +192,8 @@ impl<'h> World<'h> {
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
-            // A commit that waits for a synchronous standby is streamed, but is invisible to queries. A resend guards against that only
-            // for the commits that its own session has streamed. The model therefore makes all earlier commits visible at this point.
+            // A commit that waits for a synchronous standby is already streamed, but is still invisible to queries. A resend waits for such
+            // a commit only if its own session has streamed it. The model therefore makes the commits of earlier sessions visible here.
             self.wal.reveal_commits();
             self.prepare_store();
             self.message_count_at_session_start = self.messages.len();
@@ -246,8 +248,10 @@ impl<'h> World<'h> {
     /// the current routes to the others.
     fn prepare_store(&mut self) {
         if self.wal.table_read.is_some() {
+            // The backfill resumes at `wal.slot`, and `next_row_place` is the place that it will give to its next row.
             self.store.remove_backfilled_from(self.wal.slot.next_row_place());
             self.confirmed_events = self.wal.events_before(self.wal.slot);
+            // Update `facts`, so that the checks no longer consider the removed events parked.
             self.observe_store();
         }
         let has_rerouted = self.store.reroute(&self.config);

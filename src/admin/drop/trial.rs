@@ -23,6 +23,7 @@ pub async fn plan_trial(
     force: bool,
 ) -> Result<DropPlan, Failure> {
     let mut config = default_config(url)?;
+    // The URL may lead through a connection pooler, such as PgBouncer.
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(&config)? };
     let session = connection::open_primary(&config, &settings, "pgoutbox drop").await?;
     // `only_prints` is set below if the trial printed its events instead of sending them. Undelivered events then do not
@@ -30,12 +31,14 @@ pub async fn plan_trial(
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
-        // Describe the relay without a slot name, and plan only the step for its publication.
+        // A temporary slot leaves neither a slot nor stored state behind, so the only possible step concerns the publication.
+        // `limit_to_trial_objects` ensures that the publication is dropped only if a trial has created it.
         let requested_slot = None;
         let mut slotless_trial = DropTarget::find(&session, &config.source, requested_slot).await?;
         slotless_trial.limit_to_trial_objects();
         let steps = Vec::from_iter(slotless_trial.publication_step(&session).await?);
         let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };
+        // Without a slot, there is no need for a second SQL session to drop it, and no undelivered event that could prevent the drop.
         return Ok(DropPlan {
             session,
             slot_session: None,
@@ -60,6 +63,7 @@ pub async fn plan_trial(
         // publication and the schema. Without stored state, the plan knows a relay's publication only from the configuration.
         // So the configuration is changed to describe an unsharded relay with the slot `name`.
         NamedRelay::Absent if !has_slot_in_this_database(&session, &name).await? => {
+            // `for_shard` derives the slot's name from `set_name`. Without shards, the two names are the same.
             config.source.sharding.set_name = Some(name.clone());
             config.source = config.source.for_shard(Shard::UNSHARDED);
         }
@@ -72,6 +76,7 @@ pub async fn plan_trial(
 }
 
 async fn has_slot_in_this_database(session: &SqlSession, name: &str) -> Result<bool, Failure> {
+    // Slots are visible throughout the server. `is_here` says that this one belongs to the connected database.
     Ok(slot::describe(session, name).await?.is_some_and(|found_slot| found_slot.is_here))
 }
 

@@ -7,7 +7,8 @@
 //! `Mapping::of(key, value)` is a YAML map with one entry. The module `mapping`, in contrast, maps guessed columns to their roles.
 //!
 //! A [`TableLayout`] says whether the table's columns have their default names (`Standard`), have roles that were `Guessed`
-//! from their names, or allow no guess (`Unmapped`). It is `Unknown` if `--table` is a pattern or does not exist yet.
+//! from their names, or allow no guess (`Unmapped`). It is `Unknown` if `--table` is a pattern or does not exist yet, and `Missing` if the
+//! search found no outbox table.
 
 use super::sink::CommandLineSink;
 use super::table::{PROCESSED_AT, TableLayout};
@@ -57,8 +58,8 @@ impl DiscoveredSetup {
         let source =
             render(&Mapping::of("source", Mapping::of("postgres", self.postgres_settings())));
 
-        // The route is built by a sink. Standard output takes the same route settings as Kafka, so a Kafka sink with an empty
-        // address stands in for it. That stand-in is not written to `sinks`.
+        // A route's settings depend on the kind of sink, so building it needs a `CommandLineSink`. Standard output takes the same settings
+        // as Kafka, so a Kafka sink with an empty address stands in for it. That stand-in is not written to `sinks`.
         let fallback = CommandLineSink::kafka(default_kafka.unwrap_or_default());
         let sink = self.sink.as_ref().unwrap_or(&fallback);
         let has_sink = self.sink.is_some() || default_kafka.is_some();
@@ -101,6 +102,7 @@ impl DiscoveredSetup {
                 "table",
             );
         } else {
+            // `wal_failure` is the reason, if any, why this server's WAL cannot be read.
             if let Some(failure) = &self.wal_failure {
                 let fix = failure.known_fix().unwrap_or_default();
                 notes.push(format!(
@@ -148,6 +150,7 @@ impl DiscoveredSetup {
                 let mut notes = vec![
                     format!("The table has the columns {columns}."),
                     "The mapping and the route are guessed from these names. Review them; see docs/frameworks.md.".to_owned(),
+                    // This warns that the application or its framework may also be sending the table's rows.
                     mapping::caveat(guess).to_owned(),
                 ];
                 if self.may_set_status_column() {

@@ -18,7 +18,7 @@ use crate::relay::report::state::{BudgetState, BudgetStatus};
 /// How long it is expected to take from the moment at which the lag exceeds the budget until `restart_lsn` advances.
 const RELEASE_DELAY_SECONDS: f64 = 120.0;
 
-/// The trend of the WAL that each of the three holders retains.
+/// Tracks how fast the retained WAL grows for each of its three *holders*: the relay's slot, the oldest other slot and the archiver.
 #[derive(Debug)]
 pub(super) struct ExhaustionForecaster {
     slot: WalGrowth,
@@ -117,6 +117,7 @@ impl ExhaustionForecaster {
         report.wal_bytes_per_second = self.slot.bytes_per_second();
         report.seconds_to_full_parking =
             budget.and_then(|it| self.seconds_to_write(it.parking_headroom? as f64));
+        // The slot is *exhausted* once it has used up its `safe_wal_size`, after which PostgreSQL may invalidate it.
         report.seconds_to_exhaustion = report.slot.as_ref().and_then(|slot| match slot.is_lost() {
             true => Some(0.0),
             false => self.seconds_until_slot_fills(report, slot.safe_wal_size?, budget),
@@ -177,7 +178,7 @@ impl ExhaustionForecaster {
         let headroom = budget
             .filter(|it| parking_releases_slot(report, retained, room, it.bytes))
             .and_then(|it| it.parking_headroom);
-        // Under pressure, the lag exceeds the budget.
+        // The relay is *under pressure* once its lag has exceeded the budget, so that it should be parking. Without headroom, it cannot.
         let is_parking_full = budget.is_some_and(|budget| {
             budget.state.is_under_pressure() && budget.parking_headroom.is_none()
         });

@@ -81,6 +81,7 @@ impl Catalog {
         let signature = read_signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
         let lock_timeout = Duration::from_secs(1);
+        // All other timeouts stay those of the SQL session.
         let limits = Limits::INHERITED.with_lock(lock_timeout);
         for row in
             session.query_text_rows(ERROR_CONTEXT, limits, &describe_sql(source, &known)).await?
@@ -266,7 +267,8 @@ impl TableDescription {
             .has_multiple_shards()
             .then(|| ShardKey::of(sharding, &config, &shape, &columns));
         if let Some(key) = &shard_key {
-            // The key is an error if the table has no usable shard column. The table then has no predicate, and is not covered.
+            // The shard key says which column assigns each row to a shard.
+            // It is an `Err` if the table has no usable column for that. The table then has no predicate, and is not covered.
             let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own_shard));
             // A shard's publication covers the table only if its row filter is the shard's predicate.
             let filters_agree = match (&filter, &predicate) {

@@ -79,9 +79,9 @@ impl AckTracker {
     /// [durable](Self::on_durable). The caller has either parked the event, or removed earlier events of its key from the
     /// store. Until then, a failover could undo that write.
     ///
-    /// The barrier only has to be durable: the events before it need not all be settled. A barrier lies after the commit
-    /// of its event, and further events commit in between. If those were parked too, each barrier would wait for the next
-    /// one, and the confirmed position would never move.
+    /// The barrier only has to be durable. Requiring that all events before it are settled too could stop confirmation for good: further
+    /// events commit between an event and its barrier. If those are also parked, they have still later barriers, so each barrier would
+    /// wait for the next.
     pub fn add_barrier(&mut self, event: u64, barrier: Position) {
         // An entry is redundant if another one has the same or an earlier event, and the same or a later barrier.
         self.barriers.retain(|(known_event, known_barrier)| {
@@ -278,13 +278,15 @@ mod tests {
             }
             acks.advance();
         }
-        // Event 94 was parked last, and its barrier is unmet. Event 93 committed at 940.
+        // Event `n` commits at `10 * n + 10`, so the stream has reached 1000. Event 94 was parked last, and its barrier of 1005 is unmet.
+        // Confirmation therefore stops at the commit of event 93.
         assert_eq!(acks.confirmed(), at(940));
     }
 
     #[test]
     fn a_stuck_event_does_not_make_pending_positions_grow_without_limit() {
         let mut acks = AckTracker::new(at(1));
+        // Each event has its own commit, from position 2 on. All but event 0 are settled at once.
         let end = 1_000_000;
         for event in 0..end {
             acks.begin_transaction();

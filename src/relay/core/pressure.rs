@@ -104,6 +104,7 @@ impl WalPressure {
         self.allowance > 0
     }
 
+    /// Withdraws the last session's allowance, and forgets the outage too if that session ended more than [`MAX_SESSION_GAP`] ago.
     pub(super) fn begin_session(&mut self, now: Instant) {
         if self.observed_at.is_some_and(|at| now > at + MAX_SESSION_GAP) {
             *self = Self::default();
@@ -152,7 +153,7 @@ impl WalPressure {
 
         let lag = log.end.distance_from(confirmed);
         let outage_duration = known_outage.max(now - *since);
-        // Tests can shorten the wait.
+        // Tests can shorten the wait with `max_wait`. The sabotage below keeps the pressure from ever beginning.
         let has_waited = outage_duration >= MIN_OUTAGE_DURATION.min(sabotage::max_wait());
         if lag > log.budget && has_waited && !sabotage::active(Fault::IgnoreWalBudget) {
             warn!(
@@ -190,8 +191,8 @@ impl WalPressure {
             None => (confirmed, ParkedTotals::default()),
         };
 
-        // Of the two obstacles, only a halt withholds the allowance. With an unavailable store, the relay must keep trying to
-        // write, or it would never notice that the store has recovered.
+        // A halted relay gets no allowance. A relay whose store is unavailable does get one, because it must keep trying to write, or it
+        // would never notice that the store has recovered.
         if self.period.is_some() && obstacle != Some(BudgetState::Halted) {
             let cap = log.end.distance_from(start_position) / CAP_DIVISOR;
             self.allowance = cap.saturating_sub(total_cost(parked));

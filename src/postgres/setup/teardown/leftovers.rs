@@ -84,6 +84,7 @@ impl LeftoverSearch<'_> {
 
         let mut steps = Vec::new();
         for table in &tables {
+            // A table that another relay still reads needs its indexes and partitions, so they are not leftovers.
             if !remaining.iter().any(|stored| stored.table_oids().contains(&table.oid)) {
                 steps.extend(self.index_steps(table, &dropped).await?);
                 steps.extend(self.daily_partitions_step(table).await?);

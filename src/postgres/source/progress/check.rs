@@ -14,6 +14,10 @@
 //! | Survey | The background queries that measure a pinned table's backfill |
 //! | Signature | A summary of the catalog, which changes when its tables or the publication do |
 //! | Format 0 | The storage format of early releases, which `init` migrates |
+//!
+//! In the [`Tracker`], `report` is the reader's latest report. `checkpoints` chooses which snapshot to store as the progress, and keeps it
+//! *pending* until all events that it sees are settled. In the permit, `stored` is the last stored position, and `covered_until` is the
+//! idle position up to which the coverage has been verified.
 
 use std::sync::Arc;
 
@@ -37,7 +41,8 @@ const STAGES: [Stage; 10] = [
     // The catalog is at least as new as the snapshot, so it reveals every table to pin before the snapshot is stored.
     Stage::Catalog,
     Stage::Gate,
-    // This reads the next transaction ID. Every transaction from that ID on began after the catalog was read.
+    // This stage also reads the server's next transaction ID. It follows `Catalog`, so that every transaction from that ID on is known to
+    // be newer than the catalog.
     Stage::Slot,
     Stage::Coverage,
     Stage::Write,
@@ -61,7 +66,7 @@ enum Stage {
     Catalog,
     /// Tells the reader which tables it may stream.
     Gate,
-    /// Samples the slot, if `large_transactions: stream` needs that.
+    /// Reads the slot's state. Only the setting `large_transactions: stream` needs it, to switch between pgoutput protocols safely.
     Slot,
     /// Verifies that the publication covers the tables.
     Coverage,
@@ -102,6 +107,7 @@ impl Tracker {
         let mut stages =
             if self.permit.has_state { STAGES.to_vec() } else { STATELESS_STAGES.to_vec() };
         if sabotage::active(Fault::StatisticsAfterSnapshot) {
+            // This sabotage swaps `Statistics` and `Snapshot`, so that the counters can include writes that the snapshot does not see.
             stages.swap(0, 1);
         }
         stages.reverse();
@@ -143,9 +149,10 @@ impl Tracker {
         self.permit.state_error = None;
         self.schedule.on_check_completed(now);
 
-        // `closing` is the phase of a clean stop, if one has begun. `permit.stored` is the last stored position.
+        // `closing` is the phase of a clean stop, if one has begun. Such a stop stores the progress, reads the `end` of the WAL, waits for
+        // the reader to get there, and then runs one more check in the phase `Verifying`.
         match self.closing {
-            // A clean stop is complete once a check stores no later position. Otherwise the reader must reach the new WAL end.
+            // If that check has stored no later position, the stop is complete. Otherwise the WAL has grown, so its end is read again.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
                 effects.final_position = Some(end);
             }
@@ -180,6 +187,7 @@ impl Tracker {
                 // within a *stable period*, in which the tables and the publication have not changed.
                 self.end_stable_period_if_changed(check.began);
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
+                // Tell the reader as of which snapshot and time the catalog is known to be current.
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
                 self.permit.catalog = Some(Arc::clone(&self.catalog));
                 self.plan_backfills()
@@ -198,7 +206,7 @@ impl Tracker {
             Stage::Barrier => check.has_written.then_some(Query::WalEnd),
             Stage::Replan => {
                 self.has_new_catalog = false;
-                // Forget the snapshot that waited for the stream, if it is now stored or a coverage gap has made it useless.
+                // Forget the pending snapshot if it is now stored or a coverage gap has made it useless.
                 self.checkpoints.release_pending(check.settled);
                 if let Some(settled) = check.settled {
                     // Forget the overlap once the stream is settled past its end.
@@ -229,6 +237,7 @@ impl Tracker {
         match response {
             Response::Statistics(writes) => self.checkpoints.count_writes(now, writes),
             Response::Snapshot(snapshot) => check.snapshot = snapshot,
+            // The catalog has not changed.
             Response::Catalog(None) => {}
             Response::Catalog(Some(catalog)) => {
                 if catalog.signature != self.catalog.signature {
@@ -280,6 +289,7 @@ impl Tracker {
     fn plan_backfills(&mut self) -> Option<Query> {
         let mut state = self.state.clone();
         if self.has_new_catalog {
+            // This pins the tables for which the new catalog reveals a gap.
             state.reconcile(&self.config.source, &self.catalog);
         }
         let tables = self.pinned.plan(&self.config, &state, &self.catalog, &mut self.permit)?;
@@ -314,7 +324,8 @@ impl Tracker {
                 stored,
                 &self.own_transactions,
             ),
-            // Sending a row of the overlap again *rewinds* its key to an old event. Such a row waits at the gate until that is stored.
+            // Sending a row of the overlap again *rewinds* its key: an old event follows newer ones. The reader holds such a row at the
+            // gate until this write has recorded the rewind.
             pending_rewind: self.report.pending_rewind,
             ends_overlap: settled
                 .is_some_and(|position| position >= self.state.checkpoint.overlap_until)
