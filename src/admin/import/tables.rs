@@ -2,6 +2,9 @@
 //!
 //! The relay adopts Debezium's slot, so it would silently skip the events of an omitted table. When in doubt, the import
 //! therefore either fails or keeps the table. `init` reports a kept table that is not an outbox.
+//!
+//! Debezium lists tables as regular expressions. `expand_table_list` appends `item_suffix` to each of them, and converts the results to
+//! table names, in which `*` is a wildcard. `record_assumption` adds a sentence to the summary that the import prints for the user.
 
 use regex::Regex;
 
@@ -14,8 +17,9 @@ use crate::config::{ConfigError, compile_regex};
 
 const TABLE_LIST_OPTIONS: [&str; 2] = ["table.include.list", "table.whitelist"];
 
-/// Bounds the work of comparing a [`Predicate`] with the wildcards in the table list. The predicate's pattern is expanded to at
-/// most this many tables, and no wildcard is compared once this many entries of the list have been classified as other tables.
+/// Bounds the work of finding out which of a [`Predicate`]'s tables a wildcard in the table list matches. It limits two numbers: the
+/// tables to which the predicate's pattern expands, and the entries already in [`Tables::others`]. Beyond either limit, a wildcard that
+/// needs this comparison fails the import, which asks the user to list the tables.
 const MAX_PREDICATE_TABLES: usize = 100;
 
 /// Words in the name of a table that exists only for heartbeats.
@@ -137,9 +141,9 @@ impl<'a> Predicate<'a> {
         let Some(pattern) = name.and_then(|name| connector.get(&name)) else { return Ok(None) };
         let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
         let prefix = prefix.map_or("", |prefix| prefix.value.as_str());
-        // The prefix can be a variable, such as `${PREFIX}`, which then also occurs in the pattern. Its value is unknown, so the
-        // topics are built with the variable's own text, and that text is escaped in the pattern to match literally. A prefix has
-        // no variable if replacing variables with their defaults leaves it unchanged.
+        // The prefix can be a variable whose value is unknown, such as `${PREFIX}`. `classify` then tests a topic such as
+        // `${PREFIX}.public.outbox`, so the same variable in the pattern is escaped, to match that text literally.
+        // `substitute_defaults` replaces variables, so a prefix that it returns unchanged has none.
         let is_prefix_literal = substitute_defaults(prefix).is_some_and(|text| text == prefix);
         let text = if is_prefix_literal {
             pattern.value.clone()
@@ -148,6 +152,7 @@ impl<'a> Predicate<'a> {
         };
 
         // Case is ignored, because the table list may spell a name differently than the database does.
+        // `compile_regex` returns two forms of the expression, of which the first matches only a whole name.
         let [topics, _unanchored] =
             compile_regex(&format!("(?i){text}")).map_err(|it| pattern.invalid(&it))?;
         let is_negated = router.is_true("negate");

@@ -1,6 +1,7 @@
 //! Formats a parked event as labeled lines, briefly for `parked list` and in full for `parked show`.
 //!
-//! A [`ParkedEventSummary`] has an event's metadata, in which `fate` is its state. A [`ParkedRow`] adds the columns of its row.
+//! A [`ParkedEventSummary`] has an event's metadata, in which `fate` is its state. A [`ParkedRow`] has that summary in its field
+//! `line`, and adds the columns of the event's row.
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_RETRY, PARKED_SKIP};

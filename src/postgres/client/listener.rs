@@ -32,6 +32,7 @@ pub async fn listen(
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&notified)).await {
             Ok(session) => {
+                // The session will close itself if another connection finds that a different server has become the primary.
                 return Ok(session.map(|session| session.close_on_failover(settings, &server)));
             }
             Err(failure) => servers.record_failure(&server, failure)?,
@@ -48,7 +49,8 @@ async fn listen_on(
 ) -> Result<Option<SqlSession>, Failure> {
     let doing = format!("listening on `{settings}`");
     let listening = async {
-        // This detects a pooler: none forwards the startup option `DIRECT_OPTION`, and `REQUIRE_DIRECT_SQL` below fails without it.
+        // `DIRECT_OPTION` is a startup option that serves to detect a pooler. A pooler does not forward it, and `REQUIRE_DIRECT_SQL` below
+        // fails unless the server has received it.
         let (client, mut connection) =
             log_in(settings, application_name, DIRECT_OPTION, &doing).await?;
         let session = SqlSession::start(client, async move {

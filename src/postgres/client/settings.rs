@@ -76,6 +76,7 @@ impl Settings {
         let url = config.source.url.expose();
         let separate_password = None;
         let settings = Self::parse(url, separate_password).map_err(|failure| {
+            // The user probably wrote a shell variable such as `$DATABASE_URL`, which the configuration does not expand.
             if url.starts_with('$') {
                 return failure.fix("write `${env:NAME}` for an environment variable");
             }
@@ -307,7 +308,8 @@ mod tests {
         assert_rejected("host=a,,c user=u", "`host` contains an empty entry");
     }
 
-    /// The manual has a table whose rows list libpq's keys, and then whether they are supported. It must match the code.
+    /// The manual has a table whose rows list libpq's keys, and then whether they are supported. That table must match the lists of keys
+    /// that the relay implements (`HONORED`), accepts without effect (`HARMLESS`, with their allowed values) and rejects (`UNSUPPORTED`).
     #[test]
     fn the_documentation_says_which_keys_are_supported() {
         let page = include_str!("../../../docs/connection-strings.md");

@@ -45,6 +45,7 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
         "state tables"
     };
     // The application may write events between the migration and `init`. `--existing send` makes the relay deliver those too.
+    // Without `slot`, the relay is temporary and keeps no position, so the option does not apply.
     let existing = if source.slot.is_some() { " --existing send" } else { "" };
     let partitioned = if options.partitioned { " --create-table --partitioned" } else { "" };
     let notify = if options.notify { " --notify" } else { "" };

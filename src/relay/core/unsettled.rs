@@ -17,8 +17,8 @@ pub struct Unsettled {
     pub event: RoutedEvent,
     /// The record of the event's earlier rejections, if it has one.
     pub refusal: Option<Box<Refusal>>,
-    /// The event's share in the window space of the buffer that the source read it into. The space stays reserved while the
-    /// event is in memory.
+    /// The window space of the buffer that the source read the event into. The events of one buffer share this reservation, so the space
+    /// stays reserved while any of them is in memory.
     pub share: WindowReservation,
 }
 

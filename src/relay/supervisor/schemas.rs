@@ -20,8 +20,8 @@ impl<B> Relay<B> {
         let publisher = self.publisher.clone();
         let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
-            // `fallbacks` counts the events, since the previous report, that were encoded with an older version of their
-            // schema than the one that was the latest when the relay started.
+            // An event that does not fit the latest version of its schema, as of the relay's start, can be encoded with an older version.
+            // `fallbacks` counts how often that has happened since the previous report.
             metrics.schema_fallbacks.inc_by(fallbacks);
 
             // `failures` lists the registry subjects that could not be refreshed. The status shows their number, and the

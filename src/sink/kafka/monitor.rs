@@ -10,7 +10,8 @@
 //! The sink's topics share a pool of librdkafka producers. To *replace* the producers is to purge their events in flight, which the
 //! relay then sends again, and to create new ones with fresh metadata and sequence numbers. The monitor only requests a replacement.
 //!
-//! A new topic's gate is `Unknown`, that of a healthy retired topic is `Stale`, and that of a failing one is `Closed`.
+//! The gate is `Unknown` for a new topic, `Stale` for a topic that was retired while healthy, and `Closed` for one that failed while open.
+//! A partition's leader is *silent* if it acknowledges nothing, although the metadata shows no fault.
 //!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
@@ -79,8 +80,9 @@ pub(super) struct TopicMonitor {
     /// The topics that were retired since the current producers were created, by their index in the sink's list of topics. librdkafka
     /// keeps its state for them, so the producers are replaced once there are too many.
     retired_in_producers: BTreeSet<u32>,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event. It is subtracted from each topic's idle time, so that no
-    /// topic is retired as idle, and then adopts a new partition count, while a restart could still redeliver its events.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. It is subtracted from each topic's idle time, so that a
+    /// topic is not retired while a restart could still redeliver its events. A retired topic adopts a changed partition count, and a
+    /// redelivered event could then land in its key's new partition, behind a newer event.
     unconfirmed_age: Duration,
     actions: Vec<MonitorAction>,
 }

@@ -59,6 +59,7 @@ fn with_failover_slots(binary: &Path) -> Result {
         apply(Fix(text.replace('…', "n2")))
     });
     let setting = "synchronized_standby_slots";
+    // This fix goes into the primary's own configuration, instead of the one that all members of the cluster share.
     expect_fix_works(&relay, setting, |fix| fix.apply_to_primary_config(&cluster, setting));
     Ok(())
 }

@@ -1,4 +1,6 @@
 //! Tests that row data which PostgreSQL quotes in an error reaches neither the log nor an unauthenticated HTTP endpoint.
+//!
+//! The setting `mode: table` selects polling, and `mark` names the status column. The publication has the name of the test's database.
 
 use serde_json::json;
 
@@ -40,7 +42,8 @@ async fn initialized_outbox(
 
 /// Runs a relay with debug logging until it logs a line with all of `words`. Asserts that `SECRET` has not leaked.
 async fn expect_redacted(settings: &Settings, words: &[&str]) {
-    let mut relay = Relay::start_with(settings, &[], &[("PGOUTBOX_LOG", "debug")]);
+    let mut relay =
+        Relay::start_with(settings, /* arguments */ &[], &[("PGOUTBOX_LOG", "debug")]);
     relay.wait_for_log(words).await;
     for path in ["/status", "/alerts", "/readyz?verbose", "/metrics", "/trace?key=1"] {
         let (_, body) = relay.get(path).await.unwrap();
@@ -131,7 +134,8 @@ async fn a_failed_deletion_is_not_quoted(server: Server) {
          INSERT INTO outbox {OPEN_COLUMN_LIST}) {OPEN_VALUES_LIST})"
     ))
         .await;
-    // A first relay processes the row, so that the next relay's cleaner tries to delete it.
+    // A first relay processes the row, and `pgoutbox wait` waits for that. The row's `created_at` defaults to a day ago, so the next
+    // relay's cleaner tries to delete it. `with_short_waits` makes that relay retry sooner.
     let mut relay = Relay::streaming(&settings).await;
     assert!(Relay::command(&settings, "wait", &[]).status.success());
     relay.terminate().await;
@@ -145,6 +149,7 @@ async fn a_failed_row_filter_is_not_quoted(server: Server) {
     let name = database.name();
     database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox {filter}")).await;
     Relay::init(&settings, &database.admin_url());
+    // Let a relay start with the new filter before the row exists, so that the next relay meets the row in its replication stream.
     Relay::streaming(&settings).await.terminate().await;
     database
         .sql()

@@ -30,7 +30,7 @@ impl Fixture {
     /// Creates the outbox in `database`, and its topic in `topics`. A single partition keeps all events in order.
     async fn from_parts(database: Database, topics: Topics) -> Self {
         database.create_outbox().await;
-        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+        topics.create("order", /* partitions */ 1, /* replicas */ 1, /* config */ &[]).await;
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
         Self { settings, topics, database }

@@ -2,6 +2,7 @@
 //!
 //! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
 //! A *check* is one round of the queries with which the guard verifies the publication and stores progress.
+//! A `Key` is a small number that stands for an event's aggregate ID.
 
 use crate::actions::Key;
 
@@ -112,7 +113,8 @@ pub enum Action {
     RunStore,
     /// Lets the reader, the sink, the store, the surveys and the guard work for three rounds.
     Run,
-    /// The standby receives the whole WAL, and the store reports that to the core, even if the stream is behind.
+    /// The standby server receives the whole WAL, and the store tells the core that its writes are now durable. The reported position may
+    /// be beyond what the reader has received.
     ReportDurable,
     /// Advances the clock by this many milliseconds.
     Wait(u64),

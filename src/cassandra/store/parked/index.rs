@@ -61,6 +61,7 @@ impl ParkedIndex {
     /// Reads the complete events at these places. Fails if one is missing or cannot be decoded.
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
         let Self { partition, table, records } = self;
+        // The column `body` holds the encoded column values of an event. It is the only column of each result.
         let queries: Vec<_> = places
             .iter()
             .map(|place| partition.select("body", KIND, &record::row_name(*place)))
@@ -109,7 +110,7 @@ impl ParkedIndex {
             }
             let may_be_redelivered = Position::of_commit(place) >= start;
             if may_be_redelivered {
-                // The core recognizes the event by `kept`, so that it does not send or store it twice.
+                // `kept` lists the stored events that the source may read again, so that the core does not send or store them twice.
                 content.kept.insert((place, record.id.clone()));
             }
         }
@@ -125,7 +126,7 @@ impl ParkedIndex {
         })
     }
 
-    /// Groups the events for which `includes` holds into queues, and returns the queue with the oldest event first.
+    /// Groups the events for which `includes` holds into queues, and returns the queues sorted by their oldest event.
     pub(super) fn queues(
         &self,
         includes: fn(&ParkedRecord) -> bool,

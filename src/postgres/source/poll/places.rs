@@ -24,7 +24,7 @@ use crate::primitives::failure::Failure;
 /// The next new rows of a table, in order.
 #[derive(Deserialize)]
 struct FoundPlaces {
-    /// Whether the server and the table are still the same.
+    /// This is `Some(true)` if the server has not restarted or failed over, and the table's name still refers to the same OID.
     is_unchanged: Option<bool>,
     /// The transaction ID and the place of each row, as in `750 1,750 2`.
     pairs: Option<String>,
@@ -51,7 +51,7 @@ pub(super) struct NewRows<'a> {
 /// The rows that come next in a table's round. At most one of the lists is in use.
 #[derive(Debug, Default)]
 pub(super) struct RowPlaces {
-    /// This is looked up for the second page, which most rounds do not have, and is `None` until then.
+    /// Whether the table has an index on `xid`. It is looked up only when a round needs a second page, and is `None` until then.
     has_xid_index: Option<bool>,
     /// The places with their transaction IDs, for a table with an index on `xid`.
     transactions: KeyList<u64>,
@@ -79,6 +79,7 @@ impl<'a> NewRows<'a> {
             xid,
             order,
             ranges,
+            // The first condition excludes the rows that count as processed whatever their `xid`, and the second those that are left out.
             filter: format!(
                 "{} AND {}",
                 from.past_horizon_and_baseline_sql(table),
@@ -118,9 +119,11 @@ impl<'a> NewRows<'a> {
                 }
             }
         };
+        // The shared paging code uses `i128` for its sort keys, but a place is a `bigint`, so it always fits.
         Ok((page, continue_after.and_then(|place| i64::try_from(place).ok())))
     }
 
+    /// Reads the first page, which needs no list. A `SortedPage` is the page, and its last place if more rows may follow.
     async fn first_page(
         &self,
         session: &SqlSession,
@@ -225,6 +228,7 @@ impl<'a> NewRows<'a> {
             Some((place.parse().ok()?, xid.parse().ok()?))
         };
         let rows: VecDeque<(i128, u64)> = pairs.split(',').filter_map(parse_pair).collect();
+        // A list with fewer rows than the limit is complete: no further rows follow it.
         Ok(KeyList::new(rows, MAX_LISTED_ROWS))
     }
 

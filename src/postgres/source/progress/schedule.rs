@@ -1,7 +1,7 @@
 //! Decides when the tracker runs its next *check*, the queries that verify the catalog and store the progress.
 //!
-//! Checks run periodically, and sooner on request. Routine requests are batched, whereas an immediate one, such as that
-//! of a waiting reader, is served almost without delay.
+//! Checks run periodically, and sooner on request. *Routine* requests can wait, so one check serves several of them. An *immediate*
+//! request is served almost without delay, for example because the WAL reader cannot continue without a new permit.
 
 use std::time::Duration;
 

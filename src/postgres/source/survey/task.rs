@@ -31,7 +31,7 @@ pub(super) struct SurveyRunner {
     pub(super) application_name: String,
     /// Detects a restart or failover of the server, which fails the surveys.
     pub(super) server_run: ServerRun,
-    /// This is notified after the outcomes were updated.
+    /// The task signals this after it has updated the jobs' outcomes, so that the requester reads them again.
     pub(super) changed: Arc<Notify>,
 }
 

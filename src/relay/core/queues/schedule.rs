@@ -120,6 +120,7 @@ impl Queues {
         let mut batch = RetryBatch { plan, ..RetryBatch::default() };
 
         self.retry_candidates(Candidates::Due, usize::MAX, &mut batch);
+        // This stays true as long as no page belongs to a due key or a turn. It determines the page size below.
         let mut only_probes = batch.pages.is_empty();
 
         let mut probes_by_sink = HashMap::<_, usize>::new();
@@ -150,9 +151,11 @@ impl Queues {
             let untried = group.waiting.untried_count();
             let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
             if group.has_recovered() {
-                // Failed keys go first, because the turns of the untried keys would never leave room for them. If a failure may
-                // have been the key's own fault, `early_retries` limits how many failed keys may skip their backoff. Each
-                // success of the group raises that counter, and each failed key that starts here lowers it.
+                // Failed keys go first, because the untried keys would otherwise use up all the room.
+                //
+                // If keys can fail independently, a failed key may fail again although its group has recovered. The allowance then
+                // includes only `early_retries` failed keys. Each success of the group raises that counter, and each failed key that
+                // starts here lowers it.
                 let for_failed_keys = allowance.saturating_sub(untried);
                 let started =
                     self.retry_candidates(Candidates::Failed(id), for_failed_keys, &mut batch);
@@ -172,6 +175,7 @@ impl Queues {
                     }
                 }
             }
+            // Also retry the keys whose own backoff has ended. They count towards the sink's limit on probes.
             while *probes_of_sink < MAX_PROBES_PER_SINK
                 && self.retry_expired_key(id, now, &mut batch)
             {
@@ -181,6 +185,7 @@ impl Queues {
 
         // A probe is likely to fail, so one event is enough.
         batch.page_size = if only_probes { 1 } else { self.page_size(&batch) };
+        // Events are numbered in commit order.
         batch.held.sort_by_key(|(_, event)| event.number);
         batch
     }
@@ -212,6 +217,7 @@ impl Queues {
         if batch.turns == 0 {
             return room > batch.plan.refill_threshold;
         }
+        // A further turn must stay within the limits of one load, and needs room beyond the expected cost of the earlier turns.
         let max_turns = MAX_KEYS_PER_LOAD.min(MAX_EVENTS_PER_LOAD / batch.plan.events);
         batch.turns < max_turns && room > batch.turns * batch.plan.cost
     }
@@ -246,7 +252,7 @@ impl Queues {
         }
     }
 
-    /// Retries the keys that may have waited behind events without a route. Events have just left the `advanced` queues.
+    /// Retries the keys that may have waited behind events without a route. `advanced` lists the queues that events have just left.
     ///
     /// An event without a route has no sink, so it waits in a separate queue of its key, `id.unrouted()`. It also blocks the
     /// key's later events in the queue of every sink. When the separate queue advances, those other queues become due.
@@ -336,8 +342,8 @@ impl Queues {
         }
     }
 
-    /// Returns the list in which a key belongs: its group's list for its level of backoff if it is waiting, or else the
-    /// list of due keys.
+    /// Returns the list in which a key belongs. A group keeps its waiting keys in separate lists, one for each length of backoff. A key that
+    /// is not waiting belongs in the list of due keys.
     fn list_of(&mut self, id: QueueId) -> &mut VecDeque<QueueId> {
         match self.keys.get(&id).filter(|it| it.state == KeyState::Waiting) {
             Some(key) => self.groups.get_mut(key.group).waiting.list_for(key.backoff),

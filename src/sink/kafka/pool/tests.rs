@@ -10,6 +10,7 @@
 //! To park events, the relay *withdraws* them from the sink. `Command::Withdraw` takes back all that are in flight, after which the sink
 //! accepts none until a broker answers. `WithdrawStalled` concerns only those of a hanging broker, and the model ignores it.
 //!
+//! `model.step(500, 1)` lets 500 ms pass and acknowledges one event. `lane(0, 0)` is the lane of the first topic's first partition.
 //! `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000 ticks, which is 20 s. `Assignment::new(n)` is the part of a pool
 //! that maps partitions to its `n` producers. The submodule `slow_broker` tests growth with a more detailed model of slow writes.
 
@@ -40,7 +41,7 @@ const HEALTHY: Observation = Observation {
 /// The broker ID that leads every partition, unless a test needs several leaders.
 const LEADER: i32 = 1;
 
-/// The number of 10 ms ticks in 3.1 idle timeouts, which is enough for the pool to halve three times.
+/// An idle pool halves once per idle timeout. This is 3.1 such timeouts, at 100 ticks per second.
 const TICKS_TO_HALVE_THREE_TIMES: u64 = IDLE_TIMEOUT.as_secs() * 310;
 
 /// Models a broker that completes one request per producer in each tick, so that growth always helps.
@@ -131,6 +132,7 @@ impl Model {
     fn step(&mut self, millis: u64, acknowledged: usize) {
         self.now += Duration::from_millis(millis);
         let lanes = Vec::from_iter(self.in_flight.drain(..acknowledged.min(self.in_flight.len())));
+        // The real driver learns of acknowledgements by polling the producers.
         self.pool.on_polled(&lanes, self.now);
 
         self.observed.has_connected =
@@ -165,7 +167,8 @@ impl Model {
                 self.connecting = None;
                 self.abandoned_resizes += 1;
             }
-            // The pool accepts events again with the same producers, from when the relay has taken the report that says so.
+            // The sink reports that the relay may send again, to the same producers. `open` makes the pool accept events as soon as the
+            // relay has taken the report with this number.
             Action::Resume => {
                 assert!(self.observed.accepts_events);
                 self.last_report += 1;
@@ -347,7 +350,8 @@ fn the_pool_doubles_while_requests_queue_and_halves_when_idle() {
 #[test]
 fn a_pool_of_one_producer_does_not_grow_while_its_latency_is_low() {
     let grows = |capacity| !Model::with_max_size(8).run_load(2000, 60, capacity).sizes.is_empty();
-    // The pool grows from a latency of 40 ms. It measures 30 ms at 15 requests per tick, and 50 ms at 10.
+    // The pool grows only at a latency of 40 ms or more. If the broker completes 15 of the 60 requests per tick, the other 45 need three
+    // more ticks, or 30 ms. If it completes 10, the other 50 need 50 ms.
     assert!(!grows(|size| size * 15));
     assert!(grows(|size| size * 10));
 }
@@ -429,6 +433,7 @@ fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
     let mut model = model_with_min_size(3);
     model.run_load(2000, 60, linear_capacity);
     model.run_load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
+    // The pool doubles from its minimum of 3 up to its maximum of 8, and then halves back down to the minimum.
     assert_eq!(model.sizes, [6, 8, 4, 3]);
 
     let mut model = model_with_min_size(3);

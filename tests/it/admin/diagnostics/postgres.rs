@@ -165,8 +165,9 @@ async fn a_table_without_an_identity_column_is_reported(server: Server) {
         CREATE TABLE outbox_all PARTITION OF outbox FOR VALUES WITH (MODULUS 1, REMAINDER 0);
         CREATE ROLE \"may insert\"; GRANT INSERT ON outbox TO \"may insert\"";
     sql.run(partitioned).await;
+    // The publication lost its table when that was dropped, so let `pgoutbox init` create the publication again for the new table.
     sql.run(&format!("DROP PUBLICATION {}", healthy.database.name())).await;
-    init(&healthy.database, &healthy.settings, &[]).await;
+    init(&healthy.database, &healthy.settings, /* extra arguments */ &[]).await;
     healthy.provoke_and_fix_warning(NO_OP_SQL, &words).await;
 
     sql.run("SET ROLE \"may insert\"").await;

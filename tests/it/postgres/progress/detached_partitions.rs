@@ -8,6 +8,7 @@
 //! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
 //! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
 //! `delivered_numbers` includes the duplicates. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `wait_processed` waits until the stored progress covers all rows that a query on `outbox` sees.
 
 use serde_json::json;
 

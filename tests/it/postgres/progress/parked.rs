@@ -19,6 +19,8 @@ use super::fixture::{
 use crate::support::{Relay, list_parked, run_parked_ok, wait_until};
 
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// - `keep_foreign_positions` leaves parked events at the old server's LSNs after a restore.
+// - `ignore_copies` backfills rows without checking whether their events are already parked or skipped.
 scenarios!(
     parked_events_keep_their_order_after_a_restore unless "keep_foreign_positions",
     a_backfill_omits_skipped_events unless "ignore_copies",
@@ -68,6 +70,7 @@ async fn parked_events_keep_their_order_after_a_restore(mut fixture: Fixture) ->
     fixture.admin_command(&["init"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(1).await;
+    // Let `pgoutbox clean` delete the row, so that after the restore, event 1 exists only as a parked event.
     fixture.clean_until_empty("outbox").await;
     relay.terminate().await;
 
@@ -75,7 +78,8 @@ async fn parked_events_keep_their_order_after_a_restore(mut fixture: Fixture) ->
     fixture.admin_command(&["recover"]);
     let mut relay = fixture.start_unrouted().await;
     fixture.park(2).await;
-    // The outbox's fifth column is the payload.
+    // Parked events are delivered in the order of `commit_lsn` and `ordinal`. `column_values` has the outbox row, whose fifth column is
+    // the payload.
     let first_parked_payload = fixture
         .sql
         .value("SELECT column_values[5] FROM pgoutbox.parked ORDER BY commit_lsn, ordinal")
@@ -187,7 +191,8 @@ async fn a_parked_event_beyond_a_backfill_is_kept(fixture: Fixture) -> ScenarioR
     let target = json!({
         "progress": {"snapshot": "3:3:", "horizon": 0}, "range": [1, 1], "has_unordered": false, "writers_before": 3,
     });
-    // The column `resend` holds the registry. The relay trusts the row only if `epoch` is the transaction that wrote it.
+    // The stored state is the row whose `slot` ends in `/state`. Despite its name, that row's column `resend` holds the registry. The relay
+    // trusts the row only if its `epoch` is the ID of the transaction that wrote the row.
     fixture.run_sql(&format!(
         "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint,
              resend = jsonb_set(resend, ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'target'], '{target}')
@@ -233,6 +238,7 @@ async fn a_backfill_does_not_overtake_unconfirmed_parked_events(
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2]).await
 }
 
+/// A *tenant* is a table that is configured by a pattern. Its rename must not separate the older events of a key from the newer ones.
 async fn a_renamed_tenants_backlog_keeps_its_ordering_key(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     fixture.admin_command(&["init"]);

@@ -27,7 +27,7 @@ async fn a_table_without_an_aggregate_id_delivers_a_json_member_without_a_key(se
     .await;
     let partitions = 1;
     let replicas = 1;
-    fixture.topics.create("notices", partitions, replicas, &[]).await;
+    fixture.topics.create("notices", partitions, replicas, /* config */ &[]).await;
 
     // Row 1 has no members to extract, so it is parked, and only row 2 produces a record.
     let insert = r#"INSERT INTO notices VALUES (1, 'not JSON'), (2, '{"meta": {"kind": "a"}, "body": {"n": 1.10}}')"#;

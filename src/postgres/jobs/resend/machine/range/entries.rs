@@ -6,7 +6,10 @@
 //!
 //! A *replay* is the resend of one key. Keys are resent in the order of their *number*, which is a hash, and the rows of
 //! a key in the order of their *place*. The job's *layout* stores the table, routes and key that its cursor refers to.
-//! `self.tables` has the current table first, and then those that the job has yet to resend.
+//! `self.tables` has the current table first, and then those that the job has yet to resend. Whereas `self.layout` belongs to the
+//! stored cursor, the `layout` of one of these tables describes that table as it is now, including its OID and name.
+//!
+//! An entry's `MissingEvents` has the cause, and says which destination lacks which events. `MissingEvents::unknown` sets only the cause.
 
 use super::super::cursor::JobCursor;
 use super::super::key::KeyReplay;
@@ -21,6 +24,7 @@ use crate::primitives::sabotage::{self, Fault};
 impl JobRange {
     /// Moves the cursor past a finished key, and records what became of it.
     pub fn pass_key(&mut self, replay: &KeyReplay, list: &mut IncompleteList) {
+        // Remove the key's entries whose missing events this replay has delivered.
         list.remove(|entry| replay.repairs(entry) && self.can_repair(entry));
 
         // The operator sees two counts: `stopped` for keys that kept failing or are incomplete, and `left_out` for keys that were
@@ -34,13 +38,14 @@ impl JobRange {
                 list.add(self.key_entry(&table.layout, replay.key().identity(), missing));
                 counts_as_stopped = true;
             }
+            // This sabotage lists every key as incomplete, even if all its events were delivered.
             if sabotage::active(Fault::InventIncompleteKey) {
                 let missing = MissingEvents::unknown(IncompleteCause::Failed);
                 list.add(self.key_entry(&table.layout, replay.key().identity(), missing));
             }
         }
 
-        // The replay has already counted its key if one of its events violated a schema.
+        // Count each key only once. If one of its events violated a schema, the key was already added to `stopped` at that time.
         if counts_as_stopped && !replay.is_counted_as_stopped() {
             self.job.progress.stopped += 1;
         }
@@ -102,7 +107,7 @@ impl JobRange {
         }
     }
 
-    /// Whether this job has left anything incomplete.
+    /// Whether this job has left anything incomplete. An entry's `slot` names the relay or shard that added it.
     pub(super) fn has_own_entries(&self, list: &IncompleteList) -> bool {
         list.entries()
             .iter()
@@ -113,6 +118,7 @@ impl JobRange {
     /// target (`--to`), and the events must not be missing at a destination that the routes no longer use.
     fn can_repair(&self, entry: &IncompleteEntry) -> bool {
         let Some(table) = self.tables.front() else { return false };
+        // A renamed table keeps its OID, which is valid only within one database. A restored or recreated table keeps only its name.
         let has_same_oid = table.layout.oid == entry.oid && self.layout.database == entry.database;
         let is_same_table = has_same_oid || table.layout.name == entry.table;
         is_same_table && !self.job.only && !entry.is_rerouted() && entry.to == self.job.to
