@@ -12,6 +12,7 @@ use crate::primitives::failure::Failure;
 
 /// Returns the set's status, and the number of parked events of each shard, in shard order.
 pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec<u64>), Failure> {
+    // `open_for_state` connects under this application name, and fails if the stored state is not in the current format.
     let session =
         connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox status")
             .await?;
@@ -23,6 +24,7 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
     let mut parked = Vec::new();
     for shard in config.all_shards() {
         let slot = shard.source.slot.unwrap_or_default();
+        // This counts the shard's rows in `pgoutbox.parked`, except for the skipped events.
         let parked_count = relays::undelivered_events(&session, &slot).await?;
         parked.push(parked_count);
     }

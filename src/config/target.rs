@@ -109,6 +109,7 @@ pub(super) fn parse_target(
         Some(rules) => {
             // This is `topic`, `subject` or `path`.
             let destination_setting = rules.word;
+            // `has_key` says whether the sink's messages have a key and a partition, as Kafka's do.
             if rules.has_key {
                 reject_keys_of_other_sinks(
                     fields,
@@ -182,6 +183,7 @@ fn exchange_target(
     exchange: TemplateText,
     routing_key: TemplateText,
 ) -> Result<TargetConfig, ConfigError> {
+    // `check_amqp` fails if a constant name exceeds AMQP's length limit. Its argument is the noun for the error message.
     exchange.check_amqp("exchange")?;
     routing_key.check_amqp("routing key")?;
     if exchange.parts.is_empty() && routing_key.parts.is_empty() {

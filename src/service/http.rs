@@ -228,6 +228,7 @@ async fn respond(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let is_get = request.method() == Method::GET;
     let path = request.uri().path();
+    // `operator` handles the requests that start an action, such as a POST to `/parked`.
     let mut response = if operator::handles_path(path) {
         operator::respond(request, addresses, endpoint).await
     } else if is_get && path == trace::PATH {

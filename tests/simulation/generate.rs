@@ -29,6 +29,7 @@ const CHOICES: &[Choice] = &[
     (3, 1.0, |_| Action::Commit),
     // The core reads up to this many changes.
     (5, 1.0, |it| Action::Read(it.rng.random_range(1..=MAX_BATCH))),
+    // The confirmed position reaches the slot.
     (2, 0.5, |_| Action::SavePosition),
     // The clock advances by this many milliseconds. The values range from a batching delay to a long backoff.
     (10, 1.0, |it| Action::Wait(pick(&mut it.rng, &[30, 250, 1000, 3000, 11_000, 11_000, 60_000]))),
@@ -38,6 +39,7 @@ const CHOICES: &[Choice] = &[
     (8, 1.0, |it| Action::RunSink(it.broker())),
     (6, 0.8, |_| Action::RunStore),
     // A broker stores, acknowledges or nacks a single message, and `Reports` passes the sinks' reports to the core.
+    // With `AckOnly`, the broker stores all messages in flight, but acknowledges only one.
     (5, 0.7, |it| Action::Write(it.broker(), it.candidate_index())),
     (4, 0.7, |it| Action::Ack(it.broker(), it.candidate_index())),
     (4, 0.5, |it| Action::AckOnly(it.broker(), it.candidate_index())),
@@ -46,16 +48,20 @@ const CHOICES: &[Choice] = &[
     (2, 0.4, |it| Action::ResetConnection(it.broker())),
     (2, 0.3, |it| Action::BrokerDown(it.broker())),
     (2, 1.0, |it| Action::BrokerUp(it.broker())),
+    // The broker denies access to a topic, or the topic loses its replicas.
     (3, 0.6, |it| Action::Deny(it.topic())),
     (3, 0.3, |it| Action::Unavailable(it.topic())),
     (1, 0.3, Generator::outage),
     // Other tables write this many bytes of WAL.
     (3, 0.4, |it| Action::OtherWal(WAL_BUDGET * pick(&mut it.rng, &[1, 3, 100]))),
+    // A topic hangs, is slow, throttles or fails some keys. `Allow` ends that, and also ends `Deny` and `Unavailable`.
     (3, 0.4, |it| Action::Degrade(it.topic(), it.degradation())),
     (3, 1.0, |it| Action::Allow(it.topic())),
+    // This sets whether the brokers accept poison events.
     (3, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::AddPartition),
-    // The store executes its next job with this outcome, and `Answer` passes its next answer to the core.
+    // The store executes its next job with this outcome, and `Answer` passes its next answer to the core. An `Uncertain` job commits, but
+    // its result is lost. A `Partial` one reads or parks only some of its events.
     (3, 1.0, |_| Action::Execute(Execution::Complete)),
     (4, 0.3, |_| Action::Execute(Execution::Failed)),
     (4, 0.3, |_| Action::Execute(Execution::Uncertain)),
@@ -71,6 +77,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.4, |_| Action::CancelResend),
     (1, 0.2, |_| Action::FailResendQuery),
     (1, 0.2, |it| Action::DeleteRow(it.candidate_index())),
+    // With `LoseSource`, the source's stream ends by itself. With `Disconnect`, the relay is told to end it.
     (1, 0.25, |_| Action::LoseSource),
     (1, 0.25, |_| Action::Disconnect),
     (1, 0.25, |_| Action::Stop),
@@ -81,9 +88,10 @@ const CHOICES: &[Choice] = &[
     (2, 0.25, |it| Action::ReadTable(1 + it.candidate_index())),
 ];
 
-/// Generates the history of a seed. One in five concentrates on schema changes, and another on resends.
+/// Generates the history of a seed. A fifth of the seeds concentrate on schema changes, and another fifth on resends.
 pub fn history(seed: u64) -> History {
     let mut rng = SmallRng::seed_from_u64(seed);
+    // These are values of the routes' policy `refused`, which decides what happens to a rejected event.
     let [halt, drop, dead] = ["halt", "drop", "dead_letter"].map(Setting::Refused);
     // Each setting and each kind of event comes with the probability that a history has it.
     let settings = [
@@ -96,6 +104,8 @@ pub fn history(seed: u64) -> History {
         (0.5, Setting::Receipts),
         (0.5, Setting::Webhook),
     ];
+    // A `Poison` event is rejected by the broker, an `Unsendable` one by the sink's client, and an `Oversized` one by the router.
+    // An `Unmatched` event has no route, and a `Filtered` one is dropped by its route.
     let kinds = [
         (0.6, Kind::Poison),
         (0.3, Kind::Unsendable),
@@ -111,8 +121,10 @@ pub fn history(seed: u64) -> History {
     let weights = WeightedIndex::new(weights).unwrap();
     let length = rng.random_range(40..200);
     let mut generator = Generator {
+        // A key is an aggregate ID. The highest value, `NO_KEY`, stands for NULL.
         keys: (0..rng.random_range(1..=5)).map(|_| rng.random_range(0..=NO_KEY)).collect(),
         topics: (0..rng.random_range(1..=4)).map(|_| rng.random_range(0..TOPIC_COUNT)).collect(),
+        // Valid events are four times as likely as each other kind.
         kinds: [random_subset(&mut rng, &kinds), vec![Kind::Valid; 4]].concat(),
         rng,
     };
@@ -233,7 +245,7 @@ impl Generator {
         actions.insert(start, Action::LoseStandby);
     }
 
-    /// Mixes random actions with schema refreshes, and with events that need the schema's second version.
+    /// Mixes random actions with schema refreshes, and with `Evolved` events, which only the schema's second version accepts.
     fn schema_changes(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
         self.kinds.extend([Kind::Evolved, pick(&mut self.rng, &[Kind::Evolved, Kind::Oversized])]);
         let refresh_probability = pick(&mut self.rng, &[0.02, 0.1, 0.3]);
@@ -258,6 +270,8 @@ impl Generator {
         )
     }
 
+    /// Returns an outage of all destinations, during which some events are committed. All topics of the chosen broker become unavailable,
+    /// and the other broker goes down.
     fn outage(&mut self) -> Action {
         let broker = self.broker();
         let events = self.rng.random_range(1..12);

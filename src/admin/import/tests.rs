@@ -1,5 +1,10 @@
 //! Tests `pgoutbox import` with complete connectors: the configurations that it generates, and the errors that it reports.
-//! The submodules share the helper functions in this file.
+//! The submodules share the helper functions in this file:
+//!
+//! - `forms` tests the file formats in which a connector can be given.
+//! - `encodings` tests Avro converters, and the differences from Debezium that fail `--strict`.
+//! - `options` tests the options for tables, ordering, column masks and connections.
+//! - `workers` tests the settings that a connector inherits from its Kafka Connect worker and from flags.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -146,7 +151,7 @@ fn imported_connectors_match_their_equivalent_configurations() {
         // The equivalent configuration is parsed without a file path or environment variables.
         let mut expected = Config::parse(&expected, NO_CONFIG_FILE, &|_| None).unwrap();
 
-        // Debezium has no equivalent of `headers_from`.
+        // Debezium has no equivalent of `headers_from`, which takes additional headers from a column.
         for route in &mut expected.routes {
             route.headers_from = None;
         }

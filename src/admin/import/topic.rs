@@ -160,6 +160,7 @@ fn parse_replacement(replacement: &str) -> Vec<ReplacementPart> {
     let mut rest = replacement;
     while let Some(at) = rest.find('$') {
         let (before, from_dollar) = rest.split_at(at);
+        // Drop the escapes: any backslash before the dollar sign, and any repetition of that sign.
         text.push_str(before.trim_end_matches('\\'));
         let after = from_dollar.trim_start_matches('$');
         // Without braces, a placeholder is either a one-digit group number, or a variable such as `$NAME` for envsubst or Compose.

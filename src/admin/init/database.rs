@@ -2,7 +2,17 @@
 //! command can be repeated.
 //!
 //! This file has the order of the steps, and those for outbox tables, the publication and grants. The submodules add
-//! the others as methods of [`Init`].
+//! the others as methods of [`Init`]:
+//!
+//! | Module | Steps |
+//! |---|---|
+//! | `state`, `receipts`, `schedule` | Create the tables for the relay's state, for receipts, and for scheduled events |
+//! | `register` | Creates a relay's stored state and its slot, and adds newly configured tables to that state |
+//! | `set` | Creates the stored states and the slots of a set of shards. `reshard` uses it through [`prepare_pending_shards`] |
+//! | `existing` | Decides whether the rows that a table already has are backfilled or skipped |
+//! | `ownership` | Decides who owns the stored state if a trial and a regular relay have the same name |
+//! | `polling` | Creates the indexes, triggers and stored state of a polling relay, and prepares status columns |
+//! | `partitions` | Creates daily partitions, and the functions that maintain them |
 
 mod state;
 mod receipts;
@@ -100,6 +110,8 @@ pub(super) async fn run_steps(
     for shard in &config.all_shards() {
         let mut init = init.for_shard(shard);
         if let Some(name) = &shard.source.slot {
+            // Record newly configured tables in the stored state before they are published. Their rows then count as unprocessed, even if
+            // a relay that still has the old configuration skips them.
             init.register_added_tables(name).await?;
         }
         init.ensure_publication().await?;
@@ -145,6 +157,7 @@ pub(super) async fn run_steps(
 struct Init<'a> {
     /// Holds the administrator's SQL session, but the connection settings of the relay's role.
     context: Context<'a>,
+    /// The connection settings of the administrator.
     admin: &'a Settings,
     options: &'a InitOptions,
     observer: &'a mut dyn InitObserver,

@@ -119,7 +119,7 @@ impl Limits {
         self.assignments("SET")
     }
 
-    /// Each `statement_timeout` that these limits set or declare. The client's deadline must allow for the longest.
+    /// Returns the timeouts from [`Self::with_statement`] and [`Self::followed_by`], where set. The client's deadline must allow for the longest.
     pub(super) fn statement_timeouts(self) -> impl Iterator<Item = Duration> {
         let timeouts = self.statement_millis.into_iter().chain(self.later_statement_millis);
         timeouts.map(|millis| Duration::from_millis(u64::from(millis)))

@@ -128,8 +128,8 @@ impl<'a> ServerError<'a> {
         self.possible_application_frames().rfind(|line| is_function_frame(line))
     }
 
-    /// The context lines that may name a function of the application, in any procedural language. They can also be data,
-    /// so they are a reason to withhold a message, but are not safe to show.
+    /// The context lines that may name a function of the application, in any procedural language. Such a line may instead quote row data
+    /// that happens to contain `PL/`. It is therefore enough reason to withhold the message, but must not be shown itself.
     fn possible_application_frames(&self) -> impl DoubleEndedIterator<Item = &'a str> {
         let lines = self.context.unwrap_or_default().lines();
         lines.filter(|line| line.contains("PL/") && !is_own_frame(line))

@@ -62,6 +62,7 @@ impl PublicationNeed {
                 return Ok(Self::Denied(Failure::fixable(message).fix(fix)));
             }
             let tables = publication::configured_tables(session, source).await?;
+            // Only shards have row filters, so a trial's publication needs none.
             let sql = publication::create_sql(source, &tables, &publication::RowFilters::new());
             let message = format!("role `{role}` may not create publication `{name}`");
             let fix = publication::create_as_administrator_fix(&sql);
@@ -88,7 +89,8 @@ async fn other_possible_reader(
 ) -> Result<Option<String>, Failure> {
     let slots = session.query("listing slots", PERSISTENT_SLOTS_SQL, &[]).await?;
     let mut names: BTreeSet<String> = slots.iter().map(|row| row.get(0)).collect();
-    // The role may lack access to the stored state. That failure is ignored, because the query above has found the relays' slots.
+    // The role may lack access to the stored state. That failure is ignored, because the query above has already found every relay
+    // that has a slot.
     let relays = StoredState::all(session).await.unwrap_or_default();
     names.extend(relays.into_iter().map(|relay| relay.row.slot));
     Ok(names.into_iter().find(|name| Some(name) != source.slot.as_ref()))

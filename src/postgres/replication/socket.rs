@@ -31,6 +31,7 @@ const PEER_CLOSED: PollFlags = PollFlags::HUP;
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: socket2::Socket,
+    /// Decides how long to sleep before each read, from how many bytes the previous reads have returned.
     pub(super) pacer: Pacer,
 }
 
@@ -64,6 +65,7 @@ impl Socket {
         }
         debug!(?round_trip, buffer, "measured the replication connection");
         if buffer.is_some() {
+            // The pacer may now choose pauses that are long enough for the window to fill.
             self.pacer.enable_window_filling(round_trip);
         }
     }
@@ -116,8 +118,8 @@ impl Write for Socket {
 pub(super) struct Transport {
     pub(super) socket: Socket,
     pub(super) tls: Option<BufferedTls>,
-    /// Is set if this unencrypted transport replaces one whose TLS handshake failed. The login takes it, to get the
-    /// settings of this second attempt and the failure of the first.
+    /// This is set if a first connection has failed its TLS handshake, and this transport is the second attempt, without TLS. It gives
+    /// the login the settings of the second attempt, and the failure of the first.
     pub(super) fallback: Option<Box<Fallback>>,
 }
 

@@ -155,6 +155,7 @@ impl IncompleteEntry {
     fn has_same_key_and_destination(&self, other: &Self) -> bool {
         (self.oid, &self.key, &self.database, &self.to, &self.missing.destination)
             == (other.oid, &other.key, &other.database, &other.to, &other.missing.destination)
+            // An entry about a former destination stays separate from the others, because no resend can repair it.
             && self.is_rerouted() == other.is_rerouted()
             && (self.key.is_some() || self.slot == other.slot)
     }
@@ -178,6 +179,7 @@ impl IncompleteEdit {
                         known.asked_at = entry.asked_at;
                     }
                     Some(known) => known.clone_from(entry),
+                    // There is no room for this key, so add an entry for its whole table instead.
                     None if is_full => {
                         let missing = MissingEvents::unknown(if entry.is_rerouted() {
                             IncompleteCause::Rerouted
@@ -202,7 +204,7 @@ pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
 
 /// Reads the list, with the current names of its tables. `set_name` is the configured slot name, which shards share.
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
-    // The row is converted to JSON, because the table of an earlier release may lack the column.
+    // The row is converted to JSON, so that the query also works on the table of an earlier release, which may lack `polled`.
     let sql = "SELECT nullif(to_jsonb(relay) ->> 'polled', '[]') FROM pgoutbox.relay WHERE slot = $1 || '/keys/state'";
     let row = session.query_opt(ERROR_CONTEXT, sql, &[&set_name]).await?;
     let Some(text) = row.as_ref().and_then(|row| row.get(0)) else { return Ok(Vec::new()) };
@@ -221,7 +223,8 @@ pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<Incomplete
         let table_rows = rows.iter().filter(|row| row.get::<_, u32>(0) == entry.oid);
         let names: Vec<_> =
             table_rows.map(|row| TableName { schema: row.get(1), table: row.get(2) }).collect();
-        // When a table is converted to a partition, its new parent takes its name. The entry then keeps that name.
+        // Adopt the table's current name, unless the entry's name now belongs to its partition root. That happens when an outbox table
+        // is converted to a partition, and its new parent takes its name.
         if let Some(name) = names.first()
             && !names.contains(&entry.table)
         {

@@ -111,6 +111,7 @@ mod tests {
                        (2147483647)::bigint) % (4)::bigint) = 1";
         let matches =
             |index, count| is_same_filter(printed, &key.predicate(Shard { index, count }));
+        // `printed` is the filter of shard 1 of 4, so it must match neither another index nor another number of shards.
         assert_eq!([matches(1, 4), matches(2, 4), matches(1, 3)], [true, false, false]);
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn webhook_sink(server: &WebhookServer) -> Value {
         "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
         "bearer_token": "hunter2",
         "headers": {"X-Key": "hunter2"},
+        // There are two secrets, as during a rotation. The first is arbitrary, and the receiver knows only the second.
         "signing_secrets": ["A".repeat(32), SIGNING_SECRET],
     }})
 }
@@ -78,6 +79,7 @@ async fn a_row_cannot_change_the_path_or_reserved_headers() {
     outbox.wait_settled_with_parked(0..9).await;
 
     let [encoded, overriding] = &*server.read(0) else { panic!("{:?}", server.read(0)) };
+    // The route's path and query are appended to those of the sink's URL. `ce-subject` is the aggregate ID.
     assert_eq!(encoded.destination, "/hunter2/%252e%3F%23%40?key=hunter2&k=%C3%A9%20%26%2F");
     assert_eq!(
         ["ce-subject", "content-type", "authorization"].map(|it| &encoded.headers[it]),
@@ -161,6 +163,7 @@ async fn a_structured_cloudevent_is_delivered_with_mutual_tls_and_basic_auth() {
         SinkOutbox::create(sink, json!({"cloudevents": {"source": "/", "mode": "structured"}}))
             .await;
 
+    // The sink has no TLS settings yet, so `check` cannot verify the receiver's certificate.
     let (passed, output) = run_pgoutbox(&outbox.settings, "check", &[]);
     assert!(!passed && output.contains("ca_file"), "{output}");
     let tls = json!({"ca_file": ca, "cert_file": certificate, "key_file": key});
@@ -224,8 +227,9 @@ async fn failing_keys_do_not_hold_back_a_healthy_key_on_the_same_path() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) < 20 { 404 } else { 204 });
     let mut relay = Relay::streaming(&outbox.settings).await;
-    // The events 0 to 19 have different keys, and all fail. The aim is to make the whole path look broken to the relay. The core
-    // counts a failure towards that only while no other event is in flight, so insert the first five one at a time.
+    // The events 0 to 19 have different keys, and all fail. The aim is to make the relay conclude that the whole path is broken.
+    // A failure counts as evidence for that conclusion only while no other event is in flight,
+    // so insert the first five one at a time.
     for n in 0..5 {
         outbox.insert_many(n..n + 1).await;
         relay
@@ -290,6 +294,7 @@ fn assert_dry_run_warns_of_the_parked_key(outbox: &SinkOutbox) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
     let (server, outbox) = set_up_webhook(json!({})).await;
+    // The first route uses CloudEvents' binary mode, in which the request's content type describes the payload itself.
     let routes = json!([
         {"match": {"aggregate_type": "binary"}, "cloudevents": {"source": "/"}},
         {"cloudevents": {"source": "/", "mode": "structured"}},
@@ -374,6 +379,7 @@ async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
 
     // With the direct connection, `check` explains both certificate problems.
     let (_, output) = run_pgoutbox(&settings, "check", &[]);
+    // `CA:FALSE` is the basic constraint that the fix for the receiver's certificate asks for.
     for text in ["CA:FALSE", "expired on Jan"] {
         assert!(output.contains(text), "{text}: {output}");
     }

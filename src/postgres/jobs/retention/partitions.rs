@@ -57,7 +57,7 @@ pub(super) struct CleanablePartition {
     pub(super) oid: u32,
     /// The qualified name, quoted for SQL.
     pub(super) name: String,
-    /// Whether this is the default partition, which is never dropped.
+    /// Whether this is the default partition, which takes the rest of the rows: those that fit no day's partition. It is never dropped.
     pub(super) is_rest: bool,
     /// The inclusive lower bound. The default partition has no bounds.
     since: Option<String>,
@@ -131,6 +131,8 @@ impl MissingPartitions {
             "{WITH_PARTITIONS} SELECT FROM leaf WHERE is_rest AND blocks > {MAX_SMALL_PARTITION_BLOCKS}"
         );
         let is_large = session.query_opt(&operation, &sql, &[&table.sql()]).await?.is_some();
+        // `INHERITED` keeps the SQL session's timeouts, and `with_statement` overrides `statement_timeout`. A statement that exceeds
+        // that timeout fails with the SQLSTATE `CANCELED`.
         let limits = if is_large {
             Limits::INHERITED.with_statement(ATTACH_TIMEOUT)
         } else {

@@ -17,6 +17,8 @@ use crate::primitives::lsn::Lsn;
 /// The failure code of a write that was rejected because another session has raised the epoch.
 pub const EPOCH_LOST: &str = "epoch";
 
+/// Increments the epoch of the slot `$1`, and returns it with the database's encoding. The call of `set_config` keeps the commit from
+/// waiting for a synchronous standby, which may be unavailable.
 const RAISE_EPOCH_SQL: &str = "\
 UPDATE pgoutbox.relay SET epoch = epoch + 1, updated_at = now()
 WHERE slot = $1
@@ -66,6 +68,7 @@ impl EpochHolder {
             encoding,
         };
 
+        // The column `fate` has an event's state. `execute_fenced` explains the names `kept` and `holder`.
         let delete_halted = "DELETE FROM pgoutbox.parked AS kept USING holder \
                       WHERE kept.slot = holder.slot AND kept.fate = 'halted'";
         holder.execute_fenced(session, context, delete_halted, &[]).await?;
@@ -84,7 +87,8 @@ impl EpochHolder {
 
     /// Waits until no other transaction has locked the relay's row, as an instance does while it tries to take over.
     pub async fn wait_for_unlocked_row(&self, session: &SqlSession) -> Result<(), Failure> {
-        // Locking a row assigns a transaction ID, so the commit must not wait for a synchronous standby.
+        // Locking a row makes this a writing transaction, whose commit would normally wait for a synchronous standby. That wait is turned
+        // off, because the standby may be unavailable.
         let sql = format!("SET LOCAL synchronous_commit = local; SELECT {}", self.lock_epoch_sql());
         session.execute("waiting for the row in `pgoutbox.relay`", Limits::INHERITED, &sql).await
     }
@@ -106,7 +110,8 @@ impl EpochHolder {
             // the progress has the parked events too.
             return Ok(Lsn::ZERO);
         }
-        // The SQLSTATE is dropped, because the caller would take it as proof that the preceding write has failed.
+        // The caller assumes that a failure with an SQLSTATE has rolled its write back. Here the write has already committed, so the failure
+        // is rebuilt from its text alone.
         functions::wal_end(session).await.map_err(|failure| Failure::transient(failure.to_string()))
     }
 

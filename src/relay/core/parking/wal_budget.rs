@@ -61,6 +61,7 @@ impl Parker {
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
         let number = cx.acks.oldest_unsettled()?;
         let sinks = || cx.pipeline.dispatch.sinks();
+        // Look first among the events that are queued for a sink or in flight, and then among the held ones. `description.event` is the ID.
         let with_sink = sinks().find_map(|sink| {
             let description = sink.describe_unsettled_event(number)?;
             Some((sink, description.event, description.destination))
@@ -104,8 +105,8 @@ impl Parker {
                 events: self.unsettled_count(cx) as u64,
                 bytes: events.map(|it| it.tuple.size() as u64).sum(),
             },
-            // A full window stops the relay at the last position that it has received. Otherwise, it is assumed to have read
-            // all events up to the end of the WAL.
+            // `read_to` is the position up to which the relay has read all events. If the window is full, reading has stopped at the last
+            // received position. Otherwise, the relay is assumed to have read up to the end of the WAL.
             read_to: if self.is_window_full(cx) { cx.acks.received() } else { log.end },
             room: self.queues.store.room(),
             obstacle,

@@ -15,7 +15,7 @@ use crate::routing::Destination;
 /// The wait event of a walsender that waits for a standby in `synchronized_standby_slots`.
 const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
 
-/// Creates a problem of which only the cause and the fix matter, because the alert has its own severity and effect.
+/// Creates a problem with this cause and fix. Its kind, severity and effect are placeholders, because the alert supplies its own.
 /// With a `fix` of `None`, the problem refers to `pgoutbox check`.
 fn latent_problem(cause: String, fix: impl Into<Option<String>>) -> Problem {
     Problem::new(Kind::Alert, Warning, cause, /* effect */ "").with_fix(fix)

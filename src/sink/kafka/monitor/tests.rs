@@ -129,7 +129,7 @@ fn partitions_that_queue_for_a_slow_leader_are_healthy() {
             fixture.send(partition);
         }
 
-        // The leader serves one partition per second in turn, so each waits far longer than the stall timeout.
+        // All partitions have the same leader. It serves one of them per second in turn, so each waits far longer than the stall timeout.
         for second in 0..300 {
             fixture.acknowledge(second % 100);
             fixture.send(second % 100);

@@ -3,7 +3,7 @@
 //!
 //! `database.insert` takes an aggregate type, an aggregate ID and the payload's number `n`. The event type is `happened`.
 //!
-//! The publication is named after the database.
+//! The publication is named after the database. `deduplicated_texts` returns the payloads of Kafka records, without the duplicates.
 
 use serde_json::json;
 
@@ -32,6 +32,7 @@ async fn updates_deletes_and_truncates_produce_no_events(server: Server) {
 
     let topics = Topics::new(&kafka_brokers(), /* name hint */ "a13");
     topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    // A short timeout makes the relay send status updates more often, which speeds up the waits for the confirmed position.
     let settings =
         Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
     Relay::init(&settings, &database.admin_url());

@@ -10,7 +10,7 @@
 //! resumes. *Paced* rows are those that count against the rate limit.
 //!
 //! [`Pacing`] limits the job's rate and the rows in flight, and a [`PageBudget`] is what it allows for one page. The
-//! [`IncompleteList`] records the incomplete keys.
+//! [`IncompleteList`] records the incomplete keys. The submodule `listing` builds a batch from the listed rows.
 
 mod listing;
 
@@ -82,7 +82,7 @@ struct SentRow {
 }
 
 impl KeyBatch {
-    /// Returns whether the batch is finished or aborted, and has nothing in flight.
+    /// Returns whether the batch has nothing in flight, and is either finished or aborted.
     pub(super) fn is_over(&self) -> bool {
         self.in_flight.is_empty() && (self.is_aborted || self.replays.is_empty())
     }
@@ -133,7 +133,8 @@ impl KeyBatch {
                 ReplayEnd::KeyEnds => range.pass_key(&replay, list),
             }
         }
-        // Then move the cursor past the settled rows of the first unfinished key.
+        // Then move the cursor past the settled rows of the first unfinished key. `replay.checkpoint` returns the place from which that
+        // key can resume, and `range.checkpoint` puts the cursor there.
         if let Some(replay) = self.replays.values().next()
             && let Some(place) = replay.checkpoint()
         {
@@ -233,6 +234,7 @@ impl KeyBatch {
                 // A noted live event can be older than the first row that the job selects.
                 Some(read) if read.place < replay.key().first_place => RowState::Unselected,
                 Some(read) => {
+                    // A noted event's place is unknown until its row is read, so store the place in the key's next row, which this returns.
                     let row = replay.set_next_place(read.place);
                     let rejection = row.and_then(|row| range.earlier_rejection(row));
                     let sent = SentRow {
@@ -344,6 +346,8 @@ impl KeyBatch {
     /// Settles a key's rows, and updates the sets of failing and unfinished keys.
     fn settle(&mut self, key: i64, range: &mut JobRange, now: Instant) {
         let Some(replay) = self.replays.get_mut(&key) else { return };
+        // `settle_rows` counts the key's leading rows that have an outcome in the job's progress. If one of them must be sent again, it
+        // returns that row's failed attempt.
         if let Some(attempt) = range.settle_rows(replay) {
             // The wait reason tells the operator why the job makes no progress. Only the first failure of such a wait is logged.
             if !range.has_wait_reason() {
