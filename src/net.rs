@@ -1,5 +1,8 @@
 //! Provides the network code that sources, sinks and commands share: TLS, outgoing HTTP, password lookups,
 //! AWS logins, schema registries and the export of OpenTelemetry spans.
+//!
+//! `command` runs the external commands that print a password or token, `system_roots` loads the system's CA certificates, and `registry`
+//! is the client for schema registries.
 
 pub mod tls;
 pub mod system_roots;
@@ -21,6 +24,7 @@ pub mod aws {
     use crate::config::{AwsIam, Secret};
     use crate::primitives::failure::Failure;
 
+    /// Stands in for the function that returns an Amazon MSK login token, and the time when it expires.
     pub fn msk_token(
         _iam: &AwsIam,
         _brokers: &[String],
@@ -28,6 +32,7 @@ pub mod aws {
         missing_feature()
     }
 
+    /// Stands in for the function that returns an Amazon RDS login token for each host and port.
     pub fn rds_tokens(
         _iam: &AwsIam,
         _servers: &[(&str, u16)],

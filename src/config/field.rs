@@ -158,6 +158,7 @@ impl<'a> Field<'a> {
 
     /// Records that `config show` must redact this value, and returns the field for chaining.
     pub(super) fn treat_as_secret(&self) -> &Self {
+        // `config show` can print the harmless beginning of a secret. Here it must print none.
         let visible_prefix = "";
         self.context.annotations.record_secret(self, visible_prefix);
         self

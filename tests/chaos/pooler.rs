@@ -17,7 +17,8 @@ pub struct Pooler {
 }
 
 impl Pooler {
-    /// Starts PgBouncer and waits until it listens. It runs as the owner of `cluster`, because it refuses to run as root.
+    /// Starts PgBouncer and waits until it listens. PgBouncer refuses to run as root, so it runs as the system user who owns the
+    /// files of `cluster`. `upstream_port` is the port of the proxy in front of PostgreSQL.
     pub fn start(cluster: &Cluster, upstream_port: u16, log_dir: &Path) -> Result<Self> {
         let port = free_port();
         let settings = format!(

@@ -1,4 +1,18 @@
 //! Tests delivery to each kind of sink: Kafka, RabbitMQ, HTTP and NATS.
+//!
+//! Besides one module for each kind, there are these:
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `kafka_pool` | Tests that resizing the pool of Kafka producers neither loses nor reorders events |
+//! | `mixed` | Tests one relay with both a Kafka sink and a RabbitMQ sink |
+//! | `auto_creation` | Tests the creation of missing topics, exchanges and queues |
+//! | `subscribers` | Tests RabbitMQ queues that are deleted, unbound or full, beside healthy ones |
+//! | `conformance` | Tests the guarantees that every sink must keep |
+//! | `degraded` | Tests destinations that hang, throttle or fail for some keys |
+//! | `last_record` | Tests that each key's last record is its newest event, even after redeliveries |
+//! | `driver` | Provides the fixture that runs one real sink without a database |
+//! | `outbox` | Provides the fixture for a whole relay: an outbox table, and a configuration with one sink |
 
 pub(crate) mod kafka_sink;
 mod kafka_pool;

@@ -124,6 +124,7 @@ pub(super) fn add_cloud_options(options: &mut Options) {
         }
     }
 
+    // Confluent Cloud's brokers use SASL PLAIN, with the API key as the user name.
     let user = read(options, "kafka.api.key").map(|key| format!("username=\"{key}\""));
     // The secret is only flagged as read, and is never copied.
     read(options, "kafka.api.secret");

@@ -50,9 +50,11 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
         return Some(Failure::fixable("no relay is active").fix(fix));
     }
 
-    // The checks have read the relay's stored state and the descriptions of its tables, unless the relay has no state.
+    // `view` has the relay's stored state and the descriptions of its tables, as the checks have read them. It is `None` if the relay
+    // has no state.
     let RelayView { state, catalog, .. } = report.view?;
     let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
+    // Report the first gap that names both a table and a fix for the operator.
     gaps.into_iter().find_map(|gap| {
         let message = format!("table `{}` has a gap: {}", gap.table?, gap.reason);
         Some(Failure::fixable(message).fix(gap.fix?))

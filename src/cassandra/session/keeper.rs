@@ -62,6 +62,7 @@ impl Keeper {
             let next = Instant::now() + self.checkpoint_interval;
             match self.checkpoint().await {
                 Err(failure) if !is_retriable(&failure) => return failure,
+                // Count the consecutive failures, so that they are logged if they recur. A success resets the count.
                 result => self.ledger.lock().write_failures.record_attempt(result.err()),
             }
             sleep_until(next).await;
@@ -71,11 +72,14 @@ impl Keeper {
     /// Stores everything that the relay has confirmed. This is safe to cancel, because the next call writes what remains.
     pub(super) async fn checkpoint(&mut self) -> Result<(), Failure> {
         let confirmed = *self.confirmed.borrow();
+        // Move the ledger's entries up to `confirmed` into `self.settled`.
         self.ledger.lock().take_settled(confirmed, &mut self.settled);
         if self.settled.has_late_rows {
-            // Before late rows enter the sent log, store the new page number, without moving the cursors. Otherwise, a crash could lose
-            // a late row whose event was parked. The next session deletes the parked events from the stored page on, because it expects
-            // to read their rows again, but no sweep sends a row that is already in the sent log.
+            // Before late rows enter the sent log, store the new page number, without moving the cursors.
+            //
+            // A new session deletes the parked events of the stored page and all later ones, because it expects to read their rows again.
+            // A late row is read again only by a sweep, however, and a sweep ignores the rows in the sent log. A crash after writing the
+            // sent log, with the old page number still stored, would therefore lose a late row whose event was parked.
             let stored = self.ledger.lock().stored_progress.clone();
             self.save(Progress { position: self.settled.progress.position, ..stored }).await?;
         }

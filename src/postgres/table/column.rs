@@ -63,6 +63,7 @@ impl TableColumn {
         let default =
             if self.is_sequence() { Some("nextval()".to_owned()) } else { self.default.clone() };
         Declaration {
+            // PostgreSQL stores -1 for a type without a modifier. That fails the conversion, and becomes `None`.
             modifier: self.modifier.and_then(|it| it.try_into().ok()),
             is_required: !self.is_nullable,
             default: if self.is_computed { None } else { default },

@@ -38,6 +38,7 @@ pub fn rotate_password(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     let password = format!("password{}", walk.step);
     let rotated = walk.with_state_fault(relay, |walk| {
+        // The server normally trusts the relays. Make it check passwords, while the relays' file has a wrong one.
         walk.write_password_file("expired")?;
         walk.execute_unless_locked(&format!("ALTER ROLE relay PASSWORD '{password}'"))?;
         walk.server.authenticate_relay_by("scram-sha-256")?;
@@ -97,7 +98,9 @@ impl Walk<'_> {
     ) -> Result<bool> {
         self.end_all_faults()?;
         let Some(table) = self.pick_any_table() else { return Ok(false) };
+        // This is the name of the running action, for messages.
         let action = self.action;
+        // Usually, the fault is to last longer than the relay keeps retrying a failed write.
         let outlasts_retries = self.rng.random_bool(0.8);
         self.run_settle_point()?;
         let rows = self.events_in_table(table)?;
@@ -116,6 +119,7 @@ impl Walk<'_> {
         let deliveries_before = self.delivery_counts(rows);
 
         let has_run = fault(self)?;
+        // This also deploys a configuration that has a route for every event.
         self.end_faults_and_update_relays()?;
         self.await_delivery()?;
         self.check_audit(relay)?;
@@ -127,6 +131,7 @@ impl Walk<'_> {
             self.totals.add("receipts", "earlier rows checked after a state fault", 1);
             if !self.needs_receipt(relay, number)? {
                 let what = format!("unprotected: an earlier row needs no receipt after `{action}`");
+                // This fails the walk, and prints what has happened to the listed event.
                 self.fail_if_any(&what, &[(relay, number)])?;
             }
         }

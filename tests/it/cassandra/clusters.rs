@@ -29,6 +29,7 @@ use crate::support::{
 async fn fixture_on_cluster(node: &PrivateCassandra, peers: i64, replicas: &str) -> Fixture {
     let system =
         Keyspace::connect(&node.address(), "dc1", "system".to_owned(), SessionBuilder::new()).await;
+    // Only the peers that have tokens are counted, because the others have not finished joining the ring.
     wait_until("the other nodes to join", async || {
         system
             .rows::<(i64,)>("SELECT count(tokens) FROM system.peers_v2")
@@ -212,8 +213,9 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
         fixture.keyspace.run(text.split('`').find(|it| it.starts_with("GRANT")).unwrap()).await;
     }
 
-    let row = fixture.insert(1, 0).await;
+    let row = fixture.insert(/* event number */ 1, /* key number */ 0).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
+    // Wait until the group's stored offsets have passed the row.
     fixture.wait_committed("billing", &row).await;
     assert_eq!(deduplicated_numbers(fixture.reader.read_to_end()), [1]);
     assert!(

@@ -91,6 +91,7 @@ async fn the_checker_detects_changed_duplicates_and_unexpected_rabbitmq_messages
     let mut reader = RabbitReader::new(&rabbit, &["order", "payment", "shipment"]).await;
     let report = judge_queues(&history, read_queues(&history, &mut reader).await);
     report.assert_clean();
+    // These are the 20 orders and the 20 payments.
     assert_eq!((report.delivered, report.duplicates), (40, 0));
 
     // A late duplicate is allowed, but one with another timestamp is reported.
@@ -148,6 +149,7 @@ async fn a_queue_keeps_its_messages_when_a_policy_makes_it_full(version: RabbitV
         publisher.publish("order", "probe").await.is_nack().then_some(())
     })
     .await;
+    // `depth` is the number of messages in the queue.
     assert!(rabbit.depth("order") > 0);
 }
 

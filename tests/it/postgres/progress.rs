@@ -1,7 +1,28 @@
 //! Tests the stored progress per table, whose rules are in docs/internals/design.md under "Stored state".
 //!
 //! Most tests are *scenarios*: functions that take a fixture, and return an `Err` if the relay violates a guarantee.
-//! A scenario may name a *fault*, which is a sabotage that disables the rule under test.
+//! A scenario may name a *fault*, which is a sabotage that disables the rule under test. `fixture` provides a private PostgreSQL server with
+//! an outbox, which is relayed to standard output.
+//!
+//! | Module | Tests |
+//! |---|---|
+//! | `tables` | Tables that join or leave the configuration or the publication, or are renamed |
+//! | `backfills` | Transactions that commit while a backfill is being prepared or is running |
+//! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
+//! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
+//! | `existing_rows` | The selection of the rows that precede the relay's setup, with `init --existing` |
+//! | `polling` | Polling on servers with restricted functions, and of locked or altered tables |
+//! | `parked` | Parked and skipped events across restores, backfills and renames |
+//! | `repeated_reads` | A backfill that reads the rows of parked and skipped events again |
+//! | `database_defaults` | Polling with unusual database settings, and with a cached sequence |
+//! | `maintenance` | Routine maintenance, which must need no operator and cause no redelivery |
+//! | `partition_conversion` | The conversion of an outbox to a partitioned table |
+//! | `detached_partitions` | A polled partition that is detached, and becomes an outbox table of its own |
+//! | `large_tables` | Tables that lack an index, have stale statistics, or take long to read |
+//! | `other_status` | Rows whose status column has neither of its two configured values |
+//! | `skipped` | What commands report when they skip existing rows |
+//! | `missing_state` | A stored state that becomes inaccessible or is dropped while the relay runs |
+//! | `wait` | The command `pgoutbox wait` |
 
 use self::fixture::run as run_scenario;
 

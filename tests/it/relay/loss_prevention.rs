@@ -2,6 +2,13 @@
 //! This module has their shared helpers. The relays print to standard output, and a payload identifies each event.
 //!
 //! These tests observe only commands, outbox rows and delivered events, so they hold for any format of the stored state.
+//!
+//! - `failover` tests polling across a failover to a lagging standby.
+//! - `inheritance` tests tables that inherit from an outbox table.
+//! - `parked_rows` tests that retention keeps the row of an event that was too large to be parked with its payload.
+//! - `routes` tests that a route written for an earlier release still matches the same events.
+//! - `status_column` tests polling by a status column.
+//! - `tenants` tests polling of one table per tenant, where a name pattern selects the tables.
 
 mod failover;
 mod inheritance;

@@ -4,7 +4,9 @@
 //! In the model, a row's creation time in microseconds is its ID.
 //!
 //! [`World`] is the whole simulation. Its `facts` are what the checks know about each row, by ID. `server.data.parked`
-//! holds both the parked events and the receipts, and `Change::Parked` replaces it.
+//! holds both the parked events and the receipts, and `Change::Parked` replaces it. `Change::State` writes the relay's state with its
+//! fencing epoch. `coverage` records which noteworthy situations the run has reached. A [`Checked`] result fails if a check is violated,
+//! and the first argument of `ensure!` names that check.
 
 use std::rc::Rc;
 
@@ -73,6 +75,7 @@ impl World<'_> {
 
     /// Adds the exemptions for discarded receipts to the state that is about to be written, as every write in production does.
     pub fn add_exemptions(&self, next: &mut State) {
+        // `pending` has the exemptions that are not stored yet. `apply` adds them to `next`, and `clear_stored` then forgets them.
         let pending = self.discarded_receipts.pending();
         let stored = &self.server.data.state;
         pending.apply(stored, next, self.current_receipt_horizon());
@@ -127,6 +130,7 @@ impl World<'_> {
         if server.data.parked.has_receipt(id) {
             return false;
         }
+        // Convert the model's current definition of the table to the `Table` that production code takes.
         let description = table.describe(server.data.tables[table as usize]);
         let follows_receipt_horizon =
             state.receipt_horizon(table.oid(), &description).is_some_and(is_after_horizon);

@@ -1,7 +1,8 @@
 //! Describes a table's ordering key from the configuration alone.
 //!
-//! The check for routes that split a key uses this to decide whether a name in a template or condition has the same value in
-//! all events of a key, and to write its fixes. Such a name is a role, a column, or metadata such as `@table`.
+//! `pgoutbox check` looks for routes that may send the events of one key to different destinations or partitions, where they lose their
+//! order. It uses this module to decide whether a name in a route's template or condition has the same value in all events of a key, and
+//! to write its fixes. Such a name is a role, a column, or metadata such as `@table`.
 
 use std::fmt;
 

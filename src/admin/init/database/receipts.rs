@@ -32,7 +32,7 @@ impl Init<'_> {
         let role = &self.context.settings.user;
         let access = ReceiptAccess::read(session, Some(role)).await?;
         // `Denied` means that the tables exist, but the role lacks privileges. Even with receipts turned off, a relay's retention must
-        // read the receipts of other relays. Only a relay without a slot name needs no access, because it has no retention.
+        // read the receipts of other relays. So every relay needs access, unless it has no `slot` setting and thus no retention.
         let needs_access = access == ReceiptAccess::Denied && source.slot.is_some();
         let are_receipts_configured = schema::is_wanted(source);
         if !are_receipts_configured && !needs_access {
@@ -43,6 +43,7 @@ impl Init<'_> {
         }
 
         if access == ReceiptAccess::Missing {
+            // This finds a publication that would include the new tables, unless `receipts: on` overrides the check.
             if let Some(publication) = schema::obstructing_publication(session, source).await? {
                 let why = format!(
                     "receipts: a subscriber of publication {publication} would stop at the new tables; `receipts: on` creates them anyway"
@@ -72,6 +73,7 @@ impl Init<'_> {
     ) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
+        // Remove any earlier horizon.
         state.expect_no_receipts();
         // A relay that filters by replication origin gets no horizon. It never sees some rows, which the audit would report as missed.
         if source.origin == Origin::Any

@@ -131,6 +131,7 @@ fn jdbc_urls_are_translated() {
 
 #[test]
 fn jdbc_tls_settings_are_not_weakened() {
+    // Unlike libpq, the JDBC driver verifies the server with `ssl=true`. Its `DefaultJavaSSLFactory` does so even with `sslmode=require`.
     assert_ssl_modes(
         "jdbc:postgresql://h/d?user=u&",
         &[
@@ -169,6 +170,8 @@ fn sqlalchemy_urls_are_translated() {
 
 #[test]
 fn prisma_parameters_are_translated() {
+    // `schema` is one of Prisma's own parameters. To Prisma, `sslcert` is the server's CA, so it becomes `sslrootcert`. Together with
+    // `sslkey`, it keeps libpq's meaning, the client's certificate.
     assert_equivalent(&[
         ("postgresql://u@h/d?schema=public&connection_limit=5&pool_timeout=2", "postgres://u@h/d"),
         (
@@ -226,6 +229,7 @@ fn a_semicolon_in_a_libpq_password_is_not_a_separator() {
 
 #[test]
 fn errors_name_the_parameter_unless_it_may_be_part_of_a_password() {
+    // An unknown key after the password may be the rest of a password with an unescaped `&` or `;`.
     for (text, expected) in [
         ("postgres://u:hush@h/d?colour=hush", "unknown key `colour`"),
         ("host=h user=u colour=hush", "unknown key `colour`"),

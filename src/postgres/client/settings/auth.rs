@@ -30,7 +30,7 @@ impl AuthMethods {
         let listed =
             NAMES.map(|name| list.split(',').any(|entry| entry.strip_prefix(prefix) == Some(name)));
 
-        // An entry is not counted if it is unknown, repeated, or differs from the first one in its `!`.
+        // An entry is not counted if it is unknown, repeated, or breaks the rule that either all entries or none have a `!`.
         let recognized_count = listed.iter().filter(|is_listed| **is_listed).count();
         if recognized_count != list.split(',').count() {
             return Err(Failure::configuration(format!(

@@ -35,6 +35,7 @@ const LOOKUP_BATCH_ROWS: usize = 50_000;
 pub struct Comparison {
     /// Says which rows need a receipt.
     pub(super) expected: Expectation,
+    /// Reads the table one range of blocks at a time.
     pub(super) scan: BlockScan,
     /// The scan selects the ID, the creation time and, only for an unprocessed row, the OID of its partition.
     columns: [Expression; 3],
@@ -56,7 +57,7 @@ pub struct Comparison {
 
 impl Comparison {
     /// Prepares a scan of `files`, which are the table's partitions or the table itself. `select` returns the condition for
-    /// the rows to compare in a file, or `None` to skip that file.
+    /// the rows to compare in a file, or `None` to skip that file. `listed` has the rows that are already in `pgoutbox.unaccounted`.
     pub async fn begin(
         session: &SqlSession,
         expected: Expectation,
@@ -118,7 +119,7 @@ impl Comparison {
         Ok(!self.scan.is_done() && self.unaccounted.len() < MAX_UNACCOUNTED)
     }
 
-    /// Lists the unaccounted rows that were found. A row may have become exempt during the scan, because its receipt has expired or could
+    /// Stores the unaccounted rows that were found. A row may have become exempt during the scan, because its receipt has expired or could
     /// not be stored. The state of each shard is therefore read again, and such rows are left out.
     pub async fn store_unaccounted(&self, session: &SqlSession) -> Result<(), Failure> {
         if self.unaccounted.is_empty() {

@@ -112,6 +112,12 @@ impl ResendWorker {
         }
     }
 
+    /// Carries out one step, and gives its result to the machine. A job takes these steps:
+    ///
+    /// 1. `Load` reads the stored job, and `Describe` looks up the tables that it selects.
+    /// 2. `FindKeys` selects the next ordering keys, `Watch` has the core report their new events, and `ListRows` lists their row IDs.
+    /// 3. `Read` reads one page of those rows, and passes it to the core.
+    /// 4. `Save` stores the job's progress, together with the `edits` to the list of incomplete keys.
     async fn execute(&mut self, step: ResendStep) -> Result<(), Failure> {
         let Self { machine, session, config, router, holder, set, tables, orders, .. } = self;
         let table = |oid: u32| {
@@ -141,7 +147,8 @@ impl ResendWorker {
             ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
                 let session = session.get().await?;
                 let keys = table(oid)?.next_keys(session, router, &cursor).await?;
-                // Resent events must not overtake rows that still await their first delivery.
+                // Resent events must not overtake the *backlog*: the rows that still await their first delivery. If the machine asks for it with
+                // `awaits_backlog`, wait until all of the table's current rows are settled.
                 if awaits_backlog && !keys.is_empty() {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
                 }
@@ -173,6 +180,7 @@ impl ResendWorker {
             }
             ResendStep::Read { oid, rows, xids } => {
                 let session = session.get().await?;
+                // `xids` are the transactions of the new events that the core has reported. Wait until queries see their rows.
                 until_visible(session, &xids).await?;
                 let rows = table(oid)?
                     .read_rows(session, &holder.slot, &rows, config.source.limits.max_event_size)

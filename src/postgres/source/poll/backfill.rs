@@ -12,7 +12,7 @@
 //!
 //! The poller's *feed* sends pages to the relay. The feed's *ledger* has the relay's state, and stores each recorded change
 //! once the events before it are settled. A table is *suspended* while it cannot be read. A *selection* limits a backfill to
-//! the rows that meet a condition.
+//! the rows that meet a condition. A table's *pin* is the record in the state that says why it is pinned, with its selections and last error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,8 @@ impl Backfills {
 impl Poller {
     /// Reads and sends one page of a backfill. Returns `false` if no backfill is ready.
     pub(super) async fn advance_backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
-        // With the other source, `Slot`, a streaming relay has interrupted its stream for this backfill, and runs no rounds.
+        // The source is `Tables` for a polling relay. It is `Slot` for a streaming relay, which has interrupted its stream for this
+        // backfill, and runs no rounds.
         let is_polling = self.feed.ledger.state.checkpoint.source == Source::Tables;
         if is_polling {
             // Backfills advance only between rounds. If one ended during a round, that round could go on to poll the table from a
@@ -79,6 +80,8 @@ impl Poller {
 
         let state = &self.feed.ledger.state;
         let oid_in_progress = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        // A backfill is ready if its table can be read and its target has been measured. A polling relay does not backfill every pinned
+        // table: polling by a status column, for example, finds all unprocessed rows anyway.
         let ready = self.pinned_tables().filter(|table| {
             !self.is_suspended(table) && (!is_polling || self.needs_backfill(table))
         });
@@ -94,6 +97,7 @@ impl Poller {
         let table = Arc::clone(table);
         let target = target.clone();
         let read = self.backfill_page(session, &table, target).await;
+        // After a failure, `handle_read_result` decides whether to retry the table, suspend it, or halt the relay.
         self.handle_read_result(&table, read).map(|()| true)
     }
 
@@ -263,6 +267,7 @@ impl Scan<'_> {
             );
             let (page, continue_after) =
                 self.rows(sort_key, &unordered_if_few).page_by_scan(/* after */ None).await?;
+            // The page is empty if there were too many rows, and `continue_after` is set if some rows did not fit into it.
             if !page.rows.is_empty() && continue_after.is_none() {
                 return Ok((page, Some(self.start_of(BackfillPhase::Ordered))));
             }
@@ -346,9 +351,9 @@ impl Scan<'_> {
     /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
         let Self { session, server_run, state, table, target, limits } = *self;
-        // A polling relay leaves the rows that were committed after the target's snapshot to its next round. A real writer of such a row
-        // has an ID below `writers_before`. A higher `xid`, as in a row restored from another server, is one that the round would not
-        // find, so that row stays in the backfill.
+        // A polling relay leaves the rows that were committed after the target's snapshot to its next round, which finds them by `xid`.
+        // Every transaction that can have inserted a row within the target's range has an ID below `writers_before`. A higher `xid` must
+        // come from elsewhere, such as a restore from another server. The round would not find such a row, so it stays in the backfill.
         let is_polling = state.checkpoint.source == Source::Tables;
         let is_left_to_polling = match table.xid_and_order_sql() {
             Some((xid, _)) if is_polling => format!(
@@ -375,6 +380,8 @@ impl Scan<'_> {
         }
     }
 
+    /// Returns a cursor before the first row of `phase`. Later pages fill in `after`, the last sort key read, `files`, the checksum that
+    /// reveals a rewrite of the table, and `rows`, the number of rows sent.
     fn start_of(&self, phase: BackfillPhase) -> BackfillCursor {
         BackfillCursor { oid: self.table.oid, phase, after: None, files: String::new(), rows: None }
     }

@@ -2,7 +2,8 @@
 //!
 //! The column `fate` has an event's [`ParkedState`]. A `parked` or `halted` event waits in the *queue* of its sink, table and
 //! ordering key, which `unit_hash` identifies. A `dead` or `skipped` one has been set aside. Stored texts are escaped if the
-//! database's encoding cannot represent them.
+//! database's encoding cannot represent them. The columns `commit_lsn` and `ordinal` are an event's place, and `id_hash`, a hash of its ID,
+//! distinguishes events at the same place.
 //!
 //! Changes go through an [`EpochHolder`], the caller's claim to own the relay. Its `execute_fenced` runs a statement, and returns
 //! the places of the changed rows. It reserves `$1` and `$2` for checking the claim, so the statement's own parameters start at `$3`.
@@ -241,6 +242,7 @@ pub async fn skip(
          FROM holder WHERE kept.slot = holder.slot AND fate <> 'skipped' AND {}",
         FilterParameters::condition(/* first_parameter */ 5)
     );
+    // These two texts are only displayed, so characters that the database cannot store are replaced instead of being escaped.
     let reason = holder.encoding.replace_unsupported(reason);
     let skipped_by = holder.encoding.replace_unsupported(skipped_by);
     let leading_parameters: [&(dyn ToSql + Sync); 2] = [&reason, &skipped_by];

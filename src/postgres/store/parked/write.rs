@@ -8,7 +8,7 @@
 //! | `halted` | It waits unsettled in the relay's memory, and the row is only a copy for operators |
 //! | `dead`, `skipped` | It was set aside as a dead letter or by an operator |
 //!
-//! A [`Refusal`] is the history of an event's failed deliveries.
+//! A [`Refusal`] is the history of an event's failed deliveries. The columns `commit_lsn` and `ordinal` are the event's place.
 //!
 //! Every statement goes through [`EpochHolder::execute_fenced`]. It binds the slot to `$1` and the epoch to `$2`, and defines
 //! the relation `holder`, which has a row only while the caller owns the relay. The changed row has the alias `kept`.
@@ -87,7 +87,7 @@ fn upsert_sql() -> String {
     let queue_assignments = ["sink", "destination", "key", "unit_hash"].map(|name| {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
-    // `given` is the new row, which has both the route and the table's name.
+    // `given` is the SQL alias of the new row. It has all the columns that are hashed, so it serves as both relations.
     let hash = queue_hash_sql("given", "given");
     // This subquery finds the stored rows of the slot `$1` at the new row's place.
     let rows_at_place = rows_at_place_sql("$1", "given");
@@ -124,6 +124,7 @@ pub(super) fn queue_hash_sql(route: &str, table: &str) -> String {
 
 /// Returns the condition that the row `kept` is a waiting event at one of the places in `$3` (LSNs) and `$4` (ordinals).
 fn is_at_places_sql() -> String {
+    // This subquery finds the stored rows of the slot `$1` at the LSN and ordinal of the relation `place`.
     let rows_at_place = rows_at_place_sql("$1", "place");
     format!(
         "kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(

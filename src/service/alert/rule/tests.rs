@@ -234,6 +234,7 @@ fn a_reload_keeps_a_firing_alert_unless_its_rule_was_removed() {
     let mut after = Fixture::new(AlertRule { fire_after: Duration::from_secs(100), ..lag_rule() });
     let now = after.start;
     let mut alerts = [firing.clone(), firing_alert("Gone")];
+    // The new rule takes over the alert with its labels. No rule matches the alert `Gone`, so that is resolved.
     inherit_firing_alerts(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
     assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..firing_alert("Gone") }]);
     // The inherited alert does not fire a second time, and keeps its start time.
@@ -291,7 +292,9 @@ proptest! {
 
 #[test]
 fn replicas_have_their_own_instance_label_unless_one_is_configured() {
-    let instance = |config: &Config| common_labels(config, "a", Severity::Info)["instance"].clone();
+    let instance = |config: &Config| {
+        common_labels(config, /* rule name */ "a", Severity::Info)["instance"].clone()
+    };
     let mut config = config();
     // The label includes the HTTP port, which is 7432 by default.
     assert_eq!(instance(&config), format!("{}:7432", host::name()));
@@ -303,6 +306,7 @@ fn replicas_have_their_own_instance_label_unless_one_is_configured() {
 
 #[test]
 fn the_generator_url_never_has_a_wildcard_address() {
+    // The generator URL is Alertmanager's link back to the alert's sender. The pod's IP, or else the host name, replaces 0.0.0.0 in it.
     let mut config = Config { http_listen: "0.0.0.0:80".parse().ok(), ..config() };
     assert_eq!(generator_url(&config).unwrap(), format!("http://{}:80/alerts", host::name()));
     config.pod_ip = "fd00::7".parse().ok();

@@ -153,6 +153,7 @@ fn an_event_with_two_destinations_must_reach_both_and_is_a_duplicate_in_neither(
         |event: &Event| ExpectedMessage { destination: "audit".to_owned(), ..expected(event) };
     let both = |event: &Event| vec![expected(event), audit(event)];
     let without_audit = judge(&fixture.history, &fixture.deliveries, both);
+    // An event counts as delivered only once it has reached both destinations, so all six are missing.
     assert_eq!((without_audit.delivered, without_audit.missing.len()), (0, 6));
 
     // Order is checked per destination: only `audit` gets a2 before a1.
@@ -185,6 +186,7 @@ fn events_of_different_keys_may_arrive_in_any_order() {
 #[test]
 fn a_key_that_changes_its_partition_is_reordered() {
     let mut fixture = Fixture::new();
+    // Move a3 to partition 1. Kafka does not order records across partitions, so a consumer could see it before a2.
     fixture.deliveries[4].lane.1 = 1;
     assert_eq!(fixture.judge().reordered, [event("a", 3).id]);
 }

@@ -1,6 +1,8 @@
 //! Tests events that the application writes with `pg_logical_emit_message`, alongside an outbox table or without one.
 //!
 //! `database.insert` writes an outbox row, from an aggregate type, an aggregate ID and the `n` of its payload `{"n": n}`.
+//! The relay's only sink, `out`, prints the events, and `wait_printed(count)` returns them as JSON. The publication is named after the
+//! database.
 
 use serde_json::{Value, json};
 
@@ -89,6 +91,7 @@ async fn logical_messages_need_no_table(server: Server) {
     relay.wait_state("halted").await;
     let status = relay.status().await.unwrap().to_string();
     assert!(status.contains("not a JSON object with a payload"), "{status}");
+    // `(content)` is the column name under which the relay reports a message that it could not split into fields.
     relay.wait_for_log(&["(content)", "puts the event over `max_event_size`"]).await;
 
     // The relay cannot read the keys of the poison messages, so any later event might share a key with them. Event 2, which is the

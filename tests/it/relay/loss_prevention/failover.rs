@@ -23,7 +23,7 @@ async fn polling_delivers_the_events_of_a_promoted_standby() {
         "CREATE TABLE outbox ({UUID_ID_COLUMN}, {COMMON_COLUMNS}, {POLLING_COLUMNS}); CREATE TABLE other (n int)"
     ))
     .await;
-    let standby = primary.start_standby(&[]).await;
+    let standby = primary.start_standby(/* settings */ &[]).await;
     let primary_port = primary.cluster().port();
     let standby_port = standby.cluster().port();
     // The relay's URL lists both servers.

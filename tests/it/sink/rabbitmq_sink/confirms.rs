@@ -109,6 +109,7 @@ async fn a_message_carries_the_body_properties_and_headers_of_its_event(version:
         (without_payload.id(), without_payload.text(), without_payload.exchange.as_str()),
         (Some("id-2"), "", "")
     );
+    // An AMQP body cannot be null, so this header distinguishes a NULL payload from an empty one.
     assert_eq!(without_payload.raw_header("pgoutbox-null"), Some(&AMQPValue::Boolean(true)));
     driver.stop().await;
 }
