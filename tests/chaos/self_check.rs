@@ -7,8 +7,9 @@
 //!   are in effect at a time.
 //!
 //! A key such as `t0k1` is key 1 of table 0.
-//! A process is *superseded* once another has taken over from it. In the status, an entry's *subject* is the table, key and
-//! destination that it lists. Such a subject excuses a resent record that leaves its key on an old event.
+//! A process is *superseded* once another has taken over from it. An entry's *subject* is the table, key and destination that it
+//! lists as incomplete. If a resend makes an old event the last record of its key, the chaos test accepts that only if the relay's
+//! status shows a matching subject, which `find_excusing_subject` returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,6 +51,7 @@ fn fault_with_deliveries_by(cause: DelayCause, process: usize) -> Delays {
     delays
 }
 
+/// Process 1 is frozen while it sends event 1. Its record may arrive late only if process 2 has meanwhile delivered a later event.
 fn a_freeze_excuses_only_the_superseded_process() {
     let late = arrival(1, 1);
     assert_eq!(fault_with_deliveries_by(FREEZE, 2).record(&late), Some(FREEZE));
@@ -95,6 +97,8 @@ fn a_database_stall_excuses_only_a_superseded_process() {
     );
 }
 
+/// A request that hangs on the network link to a sink can arrive after its own retry. An earlier record of the same event counts as
+/// that retry. Event 1 has such a record here, and event 0 has none.
 fn a_sink_stall_excuses_only_a_request_that_was_retried() {
     assert_eq!(fault_with_deliveries_by(SINK_STALL, 1).record(&arrival(1, 1)), Some(SINK_STALL));
 
@@ -152,6 +156,7 @@ fn entry(key: Option<&str>, cause: &str) -> Entry {
 /// Returns an empty list for which `disturbance` was last in effect at `time`.
 fn disturbed_at(time: OffsetDateTime, disturbance: Disturbance) -> IncompleteList {
     let mut list = IncompleteList::default();
+    // A momentary disturbance gets the time of the next sample. The empty set says that no lasting disturbance is in effect.
     list.record_disturbance(disturbance);
     list.sample(BTreeSet::new(), time);
     list
@@ -252,6 +257,7 @@ fn an_entry_for_a_table_excuses_only_its_own_resend() {
 /// A check whose query fails may wait for the test's next step, but only after an error that a fault can cause.
 fn a_broken_query_does_not_postpone_a_check() {
     // The SQLSTATEs are `lock_not_available` (55P03), `undefined_table` (42P01) and `undefined_column` (42703).
+    // A table in the schema `pgoutbox` may be missing after an interrupted `pgoutbox drop`.
     let error = |table: &str, code: &str| format!("SELECT x FROM {table}: SqlState(E{code})");
     assert!(reason_to_postpone(&error("public.outbox_0", "55P03")).is_some());
     assert!(reason_to_postpone(&error("pgoutbox.parked", "42P01")).is_some());

@@ -17,8 +17,8 @@ pub struct ResendForecast {
     pub redirect: Option<ResendTarget>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// The sendable events that the relay may still omit, because their key has parked events. It sends them if an outage has parked
-    /// those events, and omits them if the failure concerns only that key. The stored error does not show which is the case.
+    /// The sendable events that the relay may still omit, because their key has parked events. The relay resends a key that is parked
+    /// because of an outage, but omits a key whose own event was rejected. For these keys, the stored error does not show which applies.
     pub uncertain: u64,
     /// The sendable events that the redirect sends to another destination than their route would.
     pub diverted: u64,
@@ -29,6 +29,7 @@ pub struct ResendForecast {
     /// The events that the redirect cannot apply to, such as those for RabbitMQ when it names a topic.
     pub not_redirectable: u64,
     /// The selected events that do not match the filter, but come after a matching event with the same ordering key.
+    /// A resend includes them so that consumers receive each key's newest event last.
     pub later_events: u64,
     /// The number of sendable events for each sink and routed destination.
     by_destination: BTreeMap<SinkIndex, HashMap<Destination, u64>>,

@@ -13,6 +13,16 @@
 //! is settled past a snapshot, that snapshot can be stored as a *checkpoint*, which makes its rows processed.
 //!
 //! A *drain* is a session that streams only up to a fixed position, after which the relay switches to polling.
+//!
+//! | Submodule | Responsibility |
+//! |---|---|
+//! | `overlap` | Recognizes the streamed events that a backfill has already settled, so that they are not sent twice |
+//! | `permit`, `stream` | The messages between the reader and the tracker, and how the reader applies a permit |
+//! | `survey`, `backfill` | Measure the unprocessed rows of pinned tables, and end the session so that their backfill can run |
+//! | `interface` | The inputs, effects and queries that the tracker exchanges with its driver |
+//! | `schedule`, `check` | When the next check runs, and which queries it issues |
+//! | `checkpoint`, `change` | Which snapshots are stored, and the description of one write of the stored state |
+//! | `protocol` | When the reader uses pgoutput protocol 2, which streams large transactions before their commit |
 
 mod overlap;
 mod permit;
@@ -53,7 +63,7 @@ use crate::postgres::table::{Catalog, PgSnapshot};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 
-/// A lock or a shortage of connections is reported as a problem only after this time.
+/// How long checks must keep failing before a transient cause, such as a lock or too many connections, is reported to operators.
 const TRANSIENT_FAILURE_GRACE: Duration = Duration::from_secs(60);
 
 /// The steps of a clean stop. The last write of the stored state adds WAL, and `pg_upgrade` refuses a slot with unconfirmed changes. The
@@ -95,7 +105,7 @@ pub struct Tracker {
     /// The catalog's *signature* when the publication was last found to cover all tables. A signature changes whenever the tables or the
     /// publication do, so the coverage is verified again only if it differs.
     covered_signature: Option<String>,
-    /// The end of the WAL after the last write.
+    /// The end of the WAL after the last write of the stored state.
     written_to: Lsn,
     /// Chooses which snapshots become checkpoints, and keeps the chosen one until the stream is settled past it.
     checkpoints: Checkpoints,
@@ -113,7 +123,8 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// `owned` is `None` for a session that stores nothing. The first check follows [`Input::Connected`].
+    /// `owned` is the stored state of which the session has taken ownership. It is `None` for a session that stores nothing, such as
+    /// one with a temporary slot, and `permit.has_state` is then false. The first check follows [`Input::Connected`].
     pub fn new(config: TrackerConfig, owned: Option<OwnedState>) -> Self {
         let has_state = owned.is_some();
         let drain_end = config.drain.as_ref().map(|it| it.wal_end);
@@ -189,6 +200,7 @@ impl Tracker {
             Some(Closing::AwaitingStream { .. }) => Some(now + schedule::MIN_PAUSE),
             Some(_) => None,
             None => {
+                // Checks run more often while there will soon be a checkpoint to store, or a pinned table awaits a survey or a new session.
                 let is_busy = self.permit.has_state
                     && (self.checkpoints.is_busy(self.report.transactions)
                         || self.pinned.is_busy());
@@ -205,7 +217,8 @@ impl Tracker {
                 self.begin_check(now, effects);
             }
             Some(Closing::AwaitingStream { .. }) if self.report.blocked_since.is_some() => {
-                // The reader will not reach the end of the WAL. Zero means that there is no final position to confirm.
+                // The permit is holding the reader back, so the reader will not reach the end of the WAL. Setting `final_position` completes
+                // the stop, and zero means that there is no position to confirm.
                 effects.final_position = Some(Lsn::ZERO);
             }
             None if self.wake_at(now).is_some_and(|at| at <= now) => self.begin_check(now, effects),
@@ -228,6 +241,8 @@ impl Tracker {
         self.consecutive_failures += 1;
         let since = *self.failing_since.get_or_insert(now);
         let failure = explain_state_failure(failure, &self.config.role);
+        // Operators are told that the state cannot be written only after a second failure in a row, and only if the session stores
+        // state. A server that refuses connections because it is shutting down does not count.
         let is_server_stopping = failure.error_code() == Some(CANNOT_CONNECT_NOW);
         let is_recurring =
             self.consecutive_failures > 1 && self.permit.has_state && !is_server_stopping;

@@ -48,13 +48,14 @@ INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, crea
 SELECT $1, system_identifier::text, 1, $2::text::pg_lsn, CASE WHEN $3 THEN now() END FROM pg_control_system()
 ON CONFLICT DO NOTHING RETURNING slot";
 
-/// Inserts the state row. Because of the empty system identifier, a format 1 release takes it for a relay of another
-/// server, whose progress it cannot know. Its retention therefore deletes no outbox rows that this relay may still need.
+/// Inserts the state row. Its system identifier is empty, so a format 1 release takes the row for a relay of another server,
+/// with unknown progress. That release's retention therefore deletes no outbox rows that this relay may still need.
 const CREATE_STATE: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
 VALUES ($1 || '/state', '', 0, '0/0', NULL) ON CONFLICT DO NOTHING";
 
 /// Records the server's identifier and, in `home`, the OID of `pgoutbox.relay`, so that a restored dump is recognized.
+/// A restore creates the table anew, with another OID.
 const BIND_TO_SERVER: &str = "\
 UPDATE pgoutbox.relay
 SET system_identifier = (SELECT system_identifier::text FROM pg_control_system()), home = tableoid
@@ -63,12 +64,12 @@ WHERE slot = $1";
 /// Writes the state in three steps, each of which runs only if the one before it found its row:
 ///
 /// 1. `owner` locks the relay row, if the epoch and the server match. It is always locked before the state row.
-/// 2. `state` updates the state row. If `$3` is given, that transaction must have been the last to write it.
+/// 2. `state` updates the state row. If the transaction ID `$3` is given, that transaction must have written the row last.
 /// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
 ///
 /// The mirror consists of a snapshot (`published_to`), its time (`published_at`), a summary of how each table is published
 /// (`published_of`) and the polling state (`polled`). `slot_limit`, format 1's bound on the slot's position, is not maintained.
-/// The lease is `held_by` and `held_until`.
+/// The lease is `held_by` and `held_until`. The final `set_config` has the same effect as [`LOCAL_COMMIT`].
 ///
 /// [`StateWrite::run`] lists the parameters. It replaces `$incarnation$` with a condition that the server has neither restarted nor
 /// failed over, and `$is_original$` with a condition that the state row was not restored from a dump.
@@ -121,6 +122,7 @@ impl StateWrite<'_> {
         let checkpoint =
             to_json(&Checkpoint { version: NEWEST_FORMAT, ..state.checkpoint.clone() })?;
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
+        // The fingerprints are the mirror's summary of how each table is published (`published_of`).
         let fingerprints =
             self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
         let lease_seconds = self.lease.map(|lease| lease.as_secs().cast_signed());
@@ -237,9 +239,9 @@ impl<'a> StateTransaction<'a> {
         self.write(state, None).await.map(drop)
     }
 
-    /// Starts a new row's epoch above any that a dropped relay of this name had. A suspended process of that relay could otherwise
-    /// wake up to find its own epoch, and write again. The current transaction ID is high enough, because each increment of an
-    /// epoch has used up a transaction ID.
+    /// Starts a new row's epoch above any that a dropped relay of this name had. Otherwise, a suspended process of that relay could
+    /// wake up, find that the row has the epoch that it remembers, and write again. The current transaction ID is high enough, because
+    /// each increment of an epoch has used up a transaction ID.
     pub async fn skip_earlier_epochs(&self) -> Result<(), Failure> {
         let sql =
             "UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint WHERE slot = $1";
@@ -271,7 +273,8 @@ impl<'a> StateTransaction<'a> {
             lease,
         };
         let writer_xid = save.run(session, state).await?;
-        // The row is locked, so the only precondition that can fail is that of the server run.
+        // The row is locked, so its epoch cannot have changed. If nothing was written, the server must have restarted or failed over,
+        // which `require_same` reports as an error.
         ServerRun::require_same(writer_xid.is_some())?;
         Ok(writer_xid.unwrap_or_default())
     }

@@ -22,8 +22,8 @@ pub(super) struct RepeatedKeys(HashSet<u64, FixedState>);
 impl RepeatedKeys {
     /// Empties the set, unless the previous session ended within the overlap and this one continues it.
     ///
-    /// Then adds `start.repeated_keys`, the keys whose last parked event came from the stream. Such an event may be older
-    /// than one that the backfill has delivered, so its key is repeated too.
+    /// Then adds `start.repeated_keys`, the keys whose last parked event came from the stream. The backfill may already have
+    /// delivered a newer event of such a key. That event must be sent again after the parked one, so the key is repeated too.
     pub(super) fn begin_session(&mut self, start: &SessionStart) {
         if !start.continues_overlap {
             *self = Self::default();
@@ -33,7 +33,7 @@ impl RepeatedKeys {
         }
     }
 
-    /// Records that `key` is repeated. The sabotage records nothing, so that the key's later events stay suppressed.
+    /// Records that `key` is repeated. With the sabotage `SuppressPerEvent`, nothing is recorded, so the key's later events stay suppressed.
     pub(super) fn insert(&mut self, key: Option<u64>) {
         if self.0.len() < MAX_KEYS
             && !sabotage::active(Fault::SuppressPerEvent)

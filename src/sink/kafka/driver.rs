@@ -89,11 +89,11 @@ impl Driver {
             let action = self.active.lock().pool.step(observed, Instant::now());
             match action {
                 Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
-                // During an outage, the relay wants all its events back to park them. This requests a replacement, which
-                // purges them.
+                // During an outage, the relay asks the sink to return all unacknowledged events, in order to park them. `on_withdrawal`
+                // requests a replacement, which purges those events from the producers.
                 Action::Run(Command::Withdraw) => self.monitor.health().on_withdrawal(),
-                // The relay wants the events for a hanging broker back, typically because they fill its window. This
-                // shortens the timeout after which such a broker causes a replacement.
+                // The relay asks the sink to return the events that wait for a hanging broker, typically because they fill its window.
+                // `on_window_full` shortens the timeout after which such a broker causes a replacement.
                 Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
                 Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
                 Action::Replace(why) => self.replace(why),
@@ -116,7 +116,8 @@ impl Driver {
     /// Polls the producers and the monitor, and returns the time until the next topic lookup.
     fn poll(&mut self) -> Duration {
         let Some(producers) = self.producers() else { return Duration::MAX };
-        // Lookups use only the first producer, so the monitor must know if there are others, about which they prove nothing.
+        // Lookups use only the first producer. The monitor must know if there are others, because a successful lookup does not prove
+        // that their connections work.
         self.monitor.has_several_producers = self.active.lock().pool.has_several_producers();
         let next_lookup = self.monitor.poll_lookups(&producers);
         let acknowledged = producers.poll();
@@ -231,8 +232,8 @@ impl Driver {
     fn begin_resize(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
-        // The new producers keep the current `batch.size`. A topic that opens while they connect has its size limit checked
-        // against that value only, so it might reject larger batches.
+        // The new producers keep the current `batch.size`. If a topic opens while they connect, its size limit is compared only with
+        // the current `batch.size`, so the topic might reject the batches of producers with a larger value.
         let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
         let shared = Arc::clone(&self.shared);
         let driver = thread::current();
@@ -265,8 +266,8 @@ impl Driver {
         info!(sink = %self.shared.name, from, to, pause_ms = u64::try_from(pause.as_millis()).ok(), "resized the producer pool");
     }
 
-    /// Starts to use new producers. Events are accepted only once the relay has read the `Report::Reset`. Until then, it takes
-    /// its earlier events to be still in flight, so the later ones that it sends would overtake them.
+    /// Starts to use new producers. Events are accepted only once the relay has read the `Report::Reset`. Until then, the relay believes
+    /// that its purged events are still in flight, so any new event that it sent would overtake them.
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
@@ -287,7 +288,8 @@ impl Driver {
         });
     }
 
-    /// Reports that there is room again, and accepts events once the relay has taken that report.
+    /// Reopens the pool, for example after librdkafka's queue was full. `Report::Room` tells the relay that it may send again, and
+    /// events are accepted once the relay has read that report.
     fn resume(&mut self) {
         let mut active = self.active.lock();
         self.shared
@@ -309,7 +311,7 @@ impl Driver {
     }
 }
 
-/// Closes producers that have nothing in flight on another thread, because closing blocks. The returned channel disconnects when
+/// Closes idle producers. This happens on another thread, because closing blocks. The returned channel disconnects when
 /// all are closed.
 fn close_in_background(producers: Option<impl Send + 'static>) -> Receiver<()> {
     let (sender, closed) = sync_channel(0);

@@ -26,6 +26,7 @@ impl Walk<'_> {
         self.relays.push(Relay {
             polls,
             streams_large_transactions: self.rng.random(),
+            // Only a relay that has never used WAL mode may connect through a connection pooler.
             has_only_polled: polls,
             shards,
             sink,
@@ -122,7 +123,7 @@ pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 /// Toggles whether the relay has standby instances. If they are turned on, the walk starts them after this action.
-/// Otherwise the older instance of each shard is dropped here, which kills it.
+/// Otherwise the older instance of each shard is dropped here, which kills it. Returns false if there was no such instance to kill.
 pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     let relay = &mut walk.relays[relay];
     relay.has_standby = !relay.has_standby;
@@ -137,7 +138,7 @@ pub fn standby(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(relay.has_standby || relay.instances.len() < instances_before)
 }
 
-/// Adds an independent relay for the same tables, unless two are already live.
+/// Adds an independent relay for the same tables, unless two are already live. `MAX_RELAYS` also counts the dropped relays.
 pub fn second_relay(walk: &mut Walk, _: usize) -> Result<bool> {
     if walk.live_relays().len() > 1 || walk.relays.len() == MAX_RELAYS {
         return Ok(false);

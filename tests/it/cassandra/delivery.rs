@@ -10,7 +10,8 @@
 //! them. `Fixture::new` also runs `init` for the group, which `without_group` leaves to the test.
 //!
 //! Rows have the topic `orders`. Key number 2 gives the key `k2`, and a row's partition is its key number modulo 4. The Kafka sink is
-//! named `events`. The setting `sweeps` says how long after the first read each sweep runs.
+//! named `events`. The setting `sweeps` says how long after the first read each sweep runs, and `delay` how old a row must be before
+//! it is read. `fixture.insert` takes an event number and a key number, and `wait_committed` waits until a row's offset is committed.
 
 use std::time::Duration;
 
@@ -149,8 +150,8 @@ async fn a_late_row_gets_a_header_and_is_followed_by_its_keys_later_rows() {
     let before = fixture.reader.read_to_end().len();
     fixture.keyspace.insert(late).await;
 
-    // This relay's sweeps are due within 2 s, so it sends event 1 and then repeats event 2. The long lease keeps a busy machine from
-    // ending its session, which could send them twice.
+    // This relay's sweeps are due within 2 s, so it sends event 1 and then repeats event 2. The lease is long so that it does not
+    // expire on a busy machine. That would start a new session, which could send both events again.
     let mut relay = Relay::streaming(
         &fixture
             .settings_with_source_option("sweeps", json!(["1s", "2s"]))

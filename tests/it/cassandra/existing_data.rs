@@ -8,6 +8,7 @@
 //! and reads four partitions. `$k` in CQL expands to the test's keyspace.
 //! `OutboxRow::at` takes a time instead of the age, and `OutboxRow::new` uses the present. `Fixture::without_group` creates
 //! the tables, but does not run `init`. `clean_until` repeats `clean` until the given number of rows match a condition.
+//! `commit_offsets` takes one CQL expression for each partition's offset. All rows have the topic `orders`.
 
 use std::time::Duration;
 
@@ -139,6 +140,7 @@ async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
     run_successfully(&fixture.settings, "wait --timeout 5m");
     run_successfully(&fixture.settings, &format!("resend --id {}", ids[2]));
     assert_eq!(fixture.resent_numbers(), [2]);
+    // The first record is event 1, and a row's offset is also its event ID.
     assert_eq!(fixture.reader.read_to_end()[0].header("id"), Some(&*ids[1]));
 
     // The audit reports event 4, which is the only row that retention leaves in the table.

@@ -3,6 +3,9 @@
 //! `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
 //! `database.insert` takes an aggregate type, an aggregate ID and an event number. The Kafka sink is named `events`, and the
 //! RabbitMQ sink `tasks`.
+//!
+//! `topics.name` adds the test's unique prefix to a topic name. Unless a test sets `routes`, an event's aggregate type selects its topic.
+//! `read_count` waits for that many records. The string `created` is only a label in the names of the test's database and broker objects.
 
 use serde_json::json;
 
@@ -25,6 +28,7 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "created");
     let orders = topics.name("orders");
+    // The retention is an arbitrary value that the output of `check` must repeat.
     let create = json!({"partitions": 2, "config": {"retention.ms": "864000001"}});
     let routes = json!([
         {"match": {"aggregate_type": "order"}, "topic": orders},
@@ -56,6 +60,7 @@ async fn missing_topics_are_created_before_their_first_event(server: Server) {
 async fn a_missing_create_permission_halts_the_relay_until_it_is_granted(server: Server) {
     let database = Database::create(server, "created").await;
     database.create_outbox().await;
+    // This broker enforces ACLs on the user `relay`, as whom the relay logs in with SASL below.
     let kafka = PrivateKafka::from_pool().await;
     let topics = Topics::new(&kafka.brokers(), "created");
     let allow = |operations: &[&str]| {

@@ -5,6 +5,8 @@
 //!
 //! The RabbitMQ sink is named `tasks`. `bind` takes an exchange, a queue and a routing key. `check` runs `pgoutbox check`,
 //! and `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
+//!
+//! By default, the relay parks an event that no queue receives. Strings such as `doubt` are only labels in the names of test resources.
 
 use serde_json::{Value, json};
 
@@ -30,6 +32,7 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
     let create = json!({"queues": {"billing": "order"}, "queue_type": "classic"});
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.create", create);
     let mut relay = Relay::streaming(&settings).await;
+    // This event is unroutable, so the log must suggest a command that binds the configured queue to its routing key.
     fixture.database.insert("view", "a", 0).await;
     relay.wait_for_log(&["NO_ROUTE", "--destination=billing --routing-key=view"]).await;
     relay.terminate().await;
@@ -49,6 +52,7 @@ async fn a_deleted_queue_is_declared_again_and_misses_nothing(version: RabbitVer
 
 async fn events_without_a_subscriber_are_dropped_only_if_the_route_says_so(version: RabbitVersion) {
     let fixture = Fixture::new(version, "unroutable").await;
+    // `check` needs the management API to see the bindings.
     let api = json!({"url": fixture.rabbit.node().management.url(), "username": "guest", "password": "guest"});
     let settings = fixture.settings.clone().with("sinks.tasks.rabbitmq.management", api);
     let mut relay = Relay::streaming(&settings).await;
@@ -96,6 +100,8 @@ async fn a_skip_warns_of_an_event_that_an_earlier_process_parked(version: Rabbit
     assert!(warning.contains("1 skipped event may already have reached the broker"), "{warning}");
 }
 
+/// If one of an event's queues is full, RabbitMQ rejects the event but still adds it to the other queues. Each plain retry would
+/// therefore put another copy into `billing`.
 async fn a_full_queue_does_not_flood_a_healthy_one_with_duplicates(version: RabbitVersion) {
     let fixture = Fixture::new(version, "flood").await;
     let limits = json!({"x-max-length": 0, "x-overflow": "reject-publish"});

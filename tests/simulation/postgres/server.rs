@@ -2,6 +2,10 @@
 //!
 //! A committed transaction is one WAL record, and the data is the result of applying all records. A failover therefore
 //! truncates the WAL and replays it. Arrays of three have one element per outbox table, indexed by `TableId`.
+//!
+//! A table may have an *order column*, `seq`, which numbers its rows in insertion order. A row of `RowKind::Filtered` is excluded by
+//! the publication's row filter, and one of `RowKind::WithoutXid` has NULL in the column `xid`, which records the inserting transaction.
+//! A table's `Definition` has a `published_by` while the table is in the publication, and `lacks_column` if a required column is missing.
 
 use std::rc::Rc;
 
@@ -141,7 +145,7 @@ impl Server {
         ServerRun::new("started", &self.restarts.to_string())
     }
 
-    /// Takes a snapshot, as the progress of a relay that has processed every visible row.
+    /// Returns the progress of a relay that has processed every row that is visible now.
     pub fn current_progress(&self) -> Progress {
         let mut running: Vec<_> = self
             .open
@@ -243,7 +247,8 @@ impl Server {
         if has_changed {
             self.ddl_statements += 1;
             let xid = self.assign_xid();
-            // `published_by` is the number of the DDL statement that added the table to the publication, if it is in it.
+            // `published_by` is the number of the DDL statement that added the table to the publication, so it differs if this statement
+            // adds or removes the table. `publication_xid` is the transaction that last did either.
             let publication_xid = if after.published_by == before.published_by {
                 before.publication_xid
             } else {
@@ -368,7 +373,7 @@ impl Server {
         }
         self.wal.truncate(records);
         let end = self.wal_end();
-        // The relay may confirm just short of an aligned position, which `untagged` rounds back up.
+        // The slot forgets its positions in the lost WAL. `untagged` rounds a tagged position up to the LSN that it stands for.
         self.slot_positions.retain(|position| untagged(*position) <= end);
 
         self.data = Data::default();

@@ -46,6 +46,7 @@ fn a_global_schema_id_within_the_key_causes_a_warning() {
             ("key.converter.apicurio.registry.url", "http://r/apis/registry/v2"),
             ("key.converter.apicurio.registry.headers.enabled", headers_enabled),
         ]);
+        // Some warnings depend on the outbox table's columns, but the one about the key does not.
         let known_columns = [];
         assert_eq!(config.warnings(&known_columns).len(), expected_warnings);
     }

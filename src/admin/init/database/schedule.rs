@@ -22,8 +22,9 @@ impl Init<'_> {
             let table = table.for_role(&settings.user);
             let exists = existing_tables(session).await?.contains(&table.name);
             if !exists {
-                // The SQL refuses to create the table if a publication would include it, because subscribers stop at a table that they
-                // lack. `live::migrate` runs SQL under the advisory lock that serializes concurrent runs of `init`.
+                // The SQL refuses to create the table if a publication would include it, because logical replication fails on a subscriber
+                // that lacks a published table.
+                // `live::migrate` runs SQL under the advisory lock that serializes concurrent runs of `init`.
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
             }
             self.report(

@@ -5,6 +5,8 @@
 //!
 //! Event number N has the payload `{"n": N}`. The active instance reports the state `streaming`, even though it polls. It holds a
 //! lease in the database, which expires if the instance hangs.
+//!
+//! `read_count` waits until that many records have arrived in total. Strings such as `pollhold` are only labels in the database's name.
 
 use super::PolledOutbox;
 use crate::support::{Reader, Relay, Server, deduplicated_texts};

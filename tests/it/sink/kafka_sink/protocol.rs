@@ -2,8 +2,8 @@
 //! differently. A proxy in front of a real broker imitates them, and a `SinkDriver` takes the relay's place.
 //!
 //! A broker that has forgotten an idempotent producer accepts any sequence number, so a batch can overtake a failed
-//! one. Brokers expire producers by record timestamps. An event is *old* if its timestamp could cause that, and the
-//! sink must then keep only one batch in flight per partition.
+//! one. A broker judges how long a producer has been idle by the timestamps of its records. An event is *old* if its timestamp could
+//! make the broker forget the producer, and the sink must then keep only one batch in flight per partition.
 //!
 //! The *expiry* is how long a broker remembers an idle producer. The sink reads it from the broker's settings, and sends
 //! several batches at once only if it knows and trusts that value.
@@ -108,7 +108,8 @@ async fn a_configured_expiry_allows_several_batches_when_the_brokers_hide_theirs
     driver.stop().await;
 }
 
-/// The sink cannot foresee that a broker forgets a producer sooner than its settings say.
+/// The sink cannot foresee that a broker forgets a producer sooner than its settings say, so event 2 overtakes the rejected event 1.
+/// The sink must then send event 1 and all later events again, so that the key still ends on its newest event.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
@@ -195,6 +196,7 @@ async fn a_policy_violation_with_a_throttle_time_blocks_no_topic() {
 
     fixture.send(&mut driver, 1..20).await;
     let topic: &str = &fixture.topic;
+    // Give the sink five seconds in which it could wrongly report the topic as blocked. The timeout is the expected outcome.
     let blocked = driver.run_until("a report", |driver| driver.blocked_code(Some(topic)).is_some());
     timeout(Duration::from_secs(5), blocked).await.ok();
     assert_eq!(driver.blocked_code(Some(topic)), None);
@@ -309,7 +311,8 @@ impl Fixture {
         self.forget_producer_and_reject_event_1(&mut driver).await;
 
         driver.push(self.events(2..20));
-        // In this time the sink reads the expiry. If it trusted the result, it would send the later events.
+        // In this time the sink tries to read the broker's expiry. If it wrongly concluded that several batches in flight are safe, it
+        // would send the later events.
         driver.run_for(Duration::from_secs(3)).await;
         self.proxy.release_responses();
         driver.run_until_settled().await;

@@ -1,10 +1,12 @@
 //! Tests how the Kafka sink separates events that exceed their topic's limit of 2,000 bytes from those that fit.
 //!
 //! A `SinkDriver` takes the relay's place. A rejection by the broker makes the sink replace its producer, which the
-//! driver counts in `resets`. The sink avoids that cost by rejecting an event itself if it knows the final size.
+//! driver counts in `resets`. The sink avoids that cost by rejecting an event itself if it knows the final size, which it does
+//! only without compression. `setup::start` starts a sink that does not compress.
 //!
-//! The driver's `policy` says whether it parks or drops a rejected event, and its `poison` lists every rejection by event
-//! number. `event` takes a topic, a key and a value. The number in `size_limited_topic` is the partition count.
+//! The driver's `policy` says whether it parks or drops a rejected event, and its `poison` lists every rejection with the event's
+//! position among those pushed, counted from 0.
+//! `event` takes a topic, a key and a value. The number in `size_limited_topic` is the partition count.
 //!
 //! `OVERSIZED_BYTES` is 3,000. A failure has the class `Poison` if the event is known to be undeliverable.
 //! `deduplicated_numbers_by_key` groups the numbers at the start of the records' values by key.
@@ -59,7 +61,7 @@ async fn oversized_events_are_parked_without_replacing_the_producer() {
         "no producer was replaced"
     );
 
-    // The sink discovers a higher limit without an operator's request.
+    // After the topic's limit is raised, the sink must notice that by itself, and accept the parked events when they are retried.
     broker.configure_topic(&topic, &[("max.message.bytes", "5000")]).await;
     while driver.parked_count() > 0 {
         driver.retry_parked();
@@ -129,7 +131,7 @@ async fn only_a_few_oversized_compressed_events_are_tried_on_the_broker() {
     }
     driver.run_until_settled().await;
     assert_eq!(driver.parked_count(), 100);
-    // Each oversized event that reaches the broker costs a producer, so the sink may try only a small share of the 100.
+    // Each rejection by the broker makes the sink replace its producer, so the sink may send only a few of the 100 oversized events.
     assert!(
         driver.resets - resets_before < 20,
         "{} producers for a hundred",

@@ -13,10 +13,12 @@ const ROWS: u32 = 20;
 
 /// The relay reports the cause while the queue is full, and afterwards delivers every event in order.
 async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersion) {
+    // This is only a label in the name of the test's virtual host.
     let name_hint = "a04";
     let rabbit = Rabbit::create(version, name_hint);
     let fixture = Fixture::new(rabbit, version, QueueKind::Classic, |settings| {
-        // `halting` keeps rejected events from being parked. A short timeout makes status updates frequent.
+        // `halting` keeps rejected events from being parked. The short timeout makes the relay report its position to the
+        // walsender often, which shortens the wait for three such status updates below.
         settings.halting().with("source.postgres.wal_sender_timeout", "2s")
     })
     .await;
@@ -43,7 +45,7 @@ async fn events_that_a_full_queue_rejects_are_not_confirmed(version: RabbitVersi
         }
     }
 
-    // The check must keep holding while the relay sends three more status updates to the walsender.
+    // The first event must stay unconfirmed while the relay sends three more status updates to the walsender.
     database
         .check_during_status_updates(/* count */ 3, async |_| {
             let confirmed = database.confirmed().await.unwrap();
