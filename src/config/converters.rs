@@ -1,5 +1,8 @@
 //! Parses `routes[].converters`, with which the router encodes keys, values and headers as Kafka Connect's converters
 //! do. Consumers then receive the same bytes as from Debezium.
+//!
+//! A `Field` is one YAML value. `read` parses an optional key of a map, and `need` returns a key's field. `choice` takes pairs of an
+//! allowed word and the value to return for it.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText};

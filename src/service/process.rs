@@ -1,7 +1,7 @@
 //! Runs the relay for `pgoutbox run`, and replaces it with a new one whenever the configuration is reloaded.
 //!
-//! A reload is triggered by SIGHUP, by a change of a file that the configuration references, or by a new schema version
-//! that a standby lacks. It is prepared on another thread while the current relay runs: the configuration is read, and
+//! A reload is triggered by SIGHUP, by a change of a file that the configuration references, or, on a standby instance, by a new
+//! version in a schema registry. It is prepared on another thread while the current relay runs: the configuration is read, and
 //! the startup checks are run. Only then is the current relay drained and the next one started, so an invalid
 //! configuration changes nothing.
 
@@ -100,7 +100,7 @@ impl Service {
             };
 
             relay = next;
-            // The new relay keeps reporting an outage of the previous one until it has a status of its own.
+            // If the previous relay was reporting an outage, the new relay keeps reporting that outage until it has a status of its own.
             relay.inherit_outage(previous_status.borrow().clone());
             // The new relay has new metrics, so carry the reload counters over, and count this reload.
             for (outcome, increment) in [("applied", 1), ("refused", 0)] {
@@ -210,7 +210,7 @@ async fn run_until_stop_or_reload(
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
-    // `skip` has the event IDs of `run --skip`, which also apply to the next relay.
+    // The next relay inherits the journal, which is the web UI's history, and `skip`, the event IDs given to `run --skip`.
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let _background_jobs =
         relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());

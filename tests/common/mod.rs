@@ -1,5 +1,18 @@
 //! Provides the servers, proxies, mocks and process handling that the integration, chaos and cluster tests and the
 //! benchmarks share. The assertions about the relay's behavior belong to each suite, not here.
+//!
+//! | Module | Provides |
+//! |---|---|
+//! | `port`, `process`, `log` | Free TCP ports, child processes, and the logs of those processes after a failure |
+//! | `shared_servers` | The servers that all tests share, each started on its first use |
+//! | `postgres`, `nats`, `nginx` | Servers that a test starts for itself |
+//! | `http` | A minimal HTTP client |
+//! | `proxy` | A TCP proxy that simulates network faults |
+//! | `namespace` | A Linux network namespace, in which the benchmarks run PostgreSQL |
+//! | `binary` | Command lines that run the `pgoutbox` binary |
+//! | `blocking` | A Tokio runtime on which synchronous tests call asynchronous clients |
+//! | `collector`, `mock_registry`, `webhook_server` | Mocks of an OpenTelemetry collector, a schema registry and a webhook receiver |
+//! | `received` | The type of a message that a test has received from the webhook sink or the NATS sink |
 
 #![allow(
     dead_code,

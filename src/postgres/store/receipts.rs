@@ -5,6 +5,21 @@
 //! - `pgoutbox.audit` records how far the audit has come.
 //!
 //! Their rows are keyed by the relay's configured slot name, so all shards of a set share them.
+//!
+//! | Submodule | Responsibility |
+//! |---|---|
+//! | `schema` | Builds the SQL with which `init` creates these tables, and `drop` empties them |
+//! | `write` | Inserts batches of receipts (`insert`), and deletes old ones (`expire`) |
+//! | `read` | Scans the receipts, and decides which can belong to a given outbox table |
+//! | `latest` | Finds the latest receipt of a few events, each of which is identified by a `WantedReceipt` |
+//! | `sinks` | Finds the sinks to which the relay has delivered lately |
+//! | `findings` | Stores the audit's progress, and a list of at most `MAX_UNACCOUNTED` unaccounted rows |
+//! | `status` | Summarizes the receipts and the audit for `status`, `check` and the metrics |
+//! | `discarded` | Remembers the receipts that could not be stored, until the stored state exempts their rows from the audit |
+//! | `writer` | Stores a running session's receipts. `FailingSince` records when those writes began to fail |
+//!
+//! `may_be_table` says whether a receipt's source can be a given table, even after a rename or a restore. `is_retired_or_message` says
+//! whether the source is a table that was dropped or removed from the relay, or stands for logical messages.
 
 pub mod schema;
 mod write;

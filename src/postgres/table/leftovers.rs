@@ -1,5 +1,8 @@
-//! Records a table's *leftovers*: the rows whose status was neither the configured `unsent` nor the `sent` value, such as
-//! `RETRY`, when the relay first saw the status column or stopped polling by it.
+//! Records a table's *leftovers*, so that marking and retention spare rows that the relay has never sent.
+//!
+//! A status column can be configured with two values: `unsent` for a new row, such as `PENDING`, and `sent` for a marked row. The
+//! leftovers are the rows that had a third value, such as `RETRY`, when the relay first saw the column, or when it stopped using the
+//! column to find the rows to send.
 //!
 //! From then on, a snapshot defines which rows are processed, and the slot delivers only inserts. If a leftover is later
 //! *reset*, that is, updated to `unsent`, nothing sends it, yet it looks like a delivered row that has yet to be marked.
@@ -29,7 +32,8 @@ const ID_LIMIT_WITH_CREATION_TIME: usize = 50_000;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
     rows: LeftoverRows,
-    /// The status column when the record was made, for relays that are configured without it.
+    /// The status column and its values when the record was made. With this copy, retention can recognize the leftovers even if its
+    /// own configuration has no status column.
     mark: StatusColumn,
     /// The oldest transaction that was running when the record was made. A leftover that is `unsent` counts as reset if its `xmin`
     /// is at or after this ID. With an earlier `xmin`, the row was already `unsent` at that time, and so was sent or skipped.
@@ -68,6 +72,7 @@ impl Leftovers {
 
         let obsolete_records = earlier.iter().filter(|record| !record.applies_to(table));
         let inherited_horizon = obsolete_records.map(|record| record.horizon).min();
+        // `is_unmarked_sql` is the condition for the `unsent` rows, which `with_reset_rows` adds to the selection.
         let possibly_reset =
             if inherited_horizon.is_some() { Some(status_column.is_unmarked_sql()) } else { None };
         let record =
@@ -146,6 +151,8 @@ impl Leftovers {
 
     /// Returns an SQL condition, which is never NULL, for the leftovers that still have another status or were reset. It
     /// uses the recorded status column. Returns `None` if that column is gone or the record is empty.
+    ///
+    /// Retention must keep these rows, because nobody has sent them or marked them as sent.
     pub fn undecided_rows(&self, table: &Table) -> Option<String> {
         let status_column = &self.mark;
         if !table.has_column(&status_column.column) {

@@ -1,5 +1,6 @@
 //! Compiles the JSON text of an Avro schema into a list of types that refer to each other by index.
 //!
+//! The input consists of JSON *documents*: the *root* schema, and the schemas that it references.
 //! A first pass collects the named types of all documents. A second pass converts the types that the root uses.
 //!
 //! The compiler accepts what registries accept, which is more than the specification allows: any name, comments,

@@ -7,8 +7,12 @@
 //! possible. At a *settle point*, all faults end, the current configuration is deployed, and every event must be
 //! delivered or skipped.
 //!
-//! An event has an *obligation* per relay, which records how that relay must deliver it and has done so. A *disturbance*
-//! excuses a relay for listing keys as incomplete. `shape.seq` says whether a table has an order column.
+//! An event has an *obligation* per relay, which records how that relay must deliver it and has done so. A *disturbance* is
+//! something that can interrupt a resend. The walk fails if a relay lists a key as incomplete although no disturbance was recorded.
+//! `shape.seq` says whether a table has an *order column*, which numbers its rows from a sequence.
+//!
+//! A plain event with the number N has the type `event-N`. A webhook accepts an event with status 204, and rejects it with 422.
+//! `run_interruptible_command` kills its command after a random time, and always returns true.
 
 use std::time::Duration;
 
@@ -45,7 +49,7 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.record_exposure(relay, all_tables, Exposure::TableRead);
     let event_count = 15 * PAGE_EVENTS;
     walk.write_to(table, Kind::Plain, event_count)?;
-    // Retire all keys that are in use.
+    // Retire all keys that are in use. The walk writes to `KEYS_PER_SOURCE` keys, whose numbers start at `retired_keys`.
     walk.retired_keys += KEYS_PER_SOURCE;
 
     // Slow the backfill down through the proxy in front of its sink, and stop it after about three of its fifteen pages.
@@ -70,6 +74,7 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
 pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     let sink = walk.relays[relay].sink;
     let table = walk.pick_any_table();
+    // The action needs a webhook sink and a table. It also needs a single relay, because the changed route is not specific to one relay.
     if walk.destinations[sink].webhook_server().is_none()
         || table.is_none()
         || walk.live_relays().len() > 1
@@ -94,6 +99,7 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
             _ => 204,
         }
     });
+    // The first of these events is the rejected one, and the webhook accepts the others.
     walk.write_to(table, Kind::Plain, /* count */ 8)?;
     walk.events[number].obligations.entry(relay).or_default().is_dead_letter = true;
     wait_up_to_seconds(60, || Ok(walk.read_parked_events()?.contains_key(&(relay, number))))?;
@@ -132,7 +138,7 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
         walk.relays[relay].kill_instances();
     }
 
-    // Check the incomplete keys of an earlier resend now, because those of this one can replace them.
+    // Check the keys that earlier resends have listed as incomplete now, because the cancellation can overwrite their entries.
     walk.check_incomplete_lists()?;
     walk.relays[relay].incomplete.record_disturbance(Disturbance::Cancellation);
     let command = ["resend", "--cancel", "--no-wait", "--force"];

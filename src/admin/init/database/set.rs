@@ -2,6 +2,9 @@
 //!
 //! The states are created in one transaction, because `clean` and the relays rely on every row having a shard. `reshard`
 //! creates *pending* shards, which deliver nothing until its *handover* switches from the old set to them.
+//!
+//! `existing_rows` is the decision whether a new shard backfills or skips the rows that are already in its tables. `for_shard` returns
+//! an `Init` that works with one shard's configuration.
 
 use std::cell::Cell;
 
@@ -32,7 +35,8 @@ impl Init<'_> {
             .iter()
             .partition(|shard| stored_shards.get(shard.source.sharding.own_shard).is_some());
 
-        // If other shards exist, a missing one has lost its state. Any of its rows may be unprocessed, so all are backfilled.
+        // A new set follows the operator's `--existing`. But if other shards exist, a missing shard has lost its state. Any of its rows
+        // may be unprocessed, so `Some(true)` forces a backfill of all of them.
         let backfill = if known.is_empty() { self.options.backfill } else { Some(true) };
         let mut new_shards = Vec::new();
         for shard in missing {
@@ -42,7 +46,8 @@ impl Init<'_> {
 
         let transaction = StateTransaction::begin(session, shard_name(config)).await?;
         for (shard, existing_rows) in &new_shards {
-            // Lock the shard's row in the same transaction. Its state starts at the tables, because slots are created only afterwards.
+            // Lock the shard's row in `pgoutbox.relay` in the same transaction. `StartingPoint::Tables` records that the shard must first
+            // read its tables. No slot position can be recorded yet, because the slots are created only after this transaction.
             let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
             self.for_shard(shard)
                 .write_state(
@@ -66,9 +71,11 @@ impl Init<'_> {
                 && slot::describe(session, shard_name(shard)).await?.is_none();
             let mut init = self.for_shard(shard);
             if needs_slot {
+                // If a backfill is due, this may leave the slot's creation to `run`, so that no WAL is retained during the backfill.
                 result = init.create_or_defer_slot(shard_name(shard), existing_rows).await;
             }
             // Report skipped rows even after a failure. The decision to skip them is stored, so the next `init` would not mention them.
+            // A shard with a new slot also skips the rows that were committed while that slot was created.
             let has_new_slot = needs_slot && result.is_ok();
             let reported = init.report_skipped(existing_rows, has_new_slot).await;
             result = result.and(reported);
@@ -105,7 +112,8 @@ impl Init<'_> {
                 let extra_table_oids = Vec::new();
                 let catalog = Catalog::read(session, &shard.source, extra_table_oids).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
-                // The epoch is the state's fencing token. It must start above that of any earlier shard of this name, which may still run.
+                // The epoch is the state's fencing token. It must start above the epoch of any dropped shard of this name, because a
+                // process of that shard may still be running.
                 locked_shard.skip_earlier_epochs().await?;
                 locked_shard.take_ownership(&mut state, &catalog).await?;
                 locked_shard.save(&state).await?;
@@ -129,7 +137,8 @@ impl Init<'_> {
     }
 
     /// Resets a pending shard unless it is ready for the handover. In WAL mode, it gets its publication and a new slot.
-    /// Dropping its previous slot is safe, because the shard has delivered nothing.
+    /// Dropping its previous slot is safe, because the shard has delivered nothing. `shards::restart_pending` resets the stored
+    /// state, and records where the new slot starts.
     async fn prepare_pending_source(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -175,6 +184,7 @@ pub(in crate::admin) async fn prepare_pending_shards(
 ) -> Result<(), Failure> {
     let context = Context { config, settings, session };
     let shard_configs = config.all_shards();
+    // `backfill_choice` remembers whether to backfill existing rows, so that the operator is asked only once. It starts undecided.
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     if let PendingStep::States = step {
         return init.create_pending_states(&shard_configs).await;

@@ -114,7 +114,7 @@ impl<'a> Matcher<'a> {
         // Compare the remaining records with stand-in rows, and restore the order of `records`.
         let mut outcomes = BTreeMap::new();
         for (id, entries) in by_id {
-            // The report prints IDs, so it must not get a header value that fits no table's ID column and could be any data.
+            // The report prints event IDs. If the header's value fits no table's ID column, it may be confidential data, so it is left out.
             let is_valid_id = tables.all.iter().any(|table| can_hold_id(table, &id));
             for (sampled, best) in entries {
                 let outcome = best.unwrap_or_else(|| self.compare_without_row(sampled, &id));
@@ -130,7 +130,10 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns whether the record plausibly came from `row`, which has its ID. A short ID, such as a serial number, can match by chance,
-    /// so the value must match too. If the topic fits a route, it is enough that the key matches or that there is only one table.
+    /// so one of these must also hold:
+    ///
+    /// - The record's value is built from the row.
+    /// - A route can produce the record's topic, and either the record's key is one of the row's columns or there is only one table.
     fn is_row_of(
         &self,
         SampledRecord { cluster, topic, record }: SampledRecord<'_>,
@@ -258,6 +261,7 @@ impl<'a> Matcher<'a> {
         has_row: bool,
     ) -> Outcome {
         let Some(route) = self.config.routes.get(route_index) else { return Outcome::default() };
+        // `logs` is the client that reads the cluster's topics, and knows their partition counts.
         let SampledRecord { cluster: Cluster { logs, .. }, topic, record: theirs } = sampled;
         RecordPair {
             topic,

@@ -14,7 +14,8 @@ use foldhash::HashSet;
 /// already shown, for example if its timestamp comes from the application's clock. Below the floor, that row would be missed.
 pub(super) const ROWS_ABOVE_FLOOR: usize = 50_000;
 
-/// With more ranked rows than this, the floor rises without waiting for open transactions.
+/// With more ranked rows than this, the floor rises at once to bound the memory. Normally it first waits for the open transactions,
+/// which could still commit a row below it.
 const MAX_RANKED_ROWS: usize = if cfg!(test) { 4 * ROWS_ABOVE_FLOOR } else { 2_000_000 };
 
 /// Identifies a row across updates.
@@ -41,7 +42,7 @@ pub(super) struct KnownRows {
 #[derive(Clone, Copy, Debug)]
 struct NextFloor {
     rank: i64,
-    /// Those transactions all have a lower ID than this one.
+    /// The floor applies once the rows of all transactions with a lower ID have been shown.
     waits_for_xids_before: u64,
 }
 

@@ -65,8 +65,8 @@ impl Deployment {
         Self { kind: DeploymentKind::Unknown, sinks: Vec::new() }
     }
 
-    /// Guesses the deployment of an earlier release from the sinks in its latest receipts. Even if the only sink is `stdout`,
-    /// the kind stays unknown: a trial has that sink, but so does a configuration file without `sinks`.
+    /// Guesses the deployment from the sinks in the latest receipts, for a relay of an earlier release that stored no such record.
+    /// Even if the only sink is `stdout`, the kind stays unknown: a trial has that sink, but so does a configuration file without `sinks`.
     pub fn inferred_from_receipts(sink_names: BTreeSet<String>) -> Self {
         if sink_names.len() == 1 && sink_names.contains(STDOUT) {
             let sinks = vec![RecordedSink::new(STDOUT, &SinkConfig::Stdout)];
@@ -99,8 +99,8 @@ impl Deployment {
 
     /// Returns the record to store when this deployment takes the relay over from `previous`.
     ///
-    /// A trial never turns another relay into a trial, because `drop --trial` would then remove it. It leaves the record of a
-    /// configured relay unchanged, and replaces only the sinks in any other.
+    /// A trial never relabels another relay as a trial, because `drop --trial` would then remove that relay. So a trial leaves the
+    /// record of a configured relay unchanged. In any other record, it replaces the sinks and keeps the kind.
     pub fn after_takeover_from(self, previous: &Self) -> Self {
         match (self.kind, previous.kind) {
             (DeploymentKind::Trial, DeploymentKind::Configured) => previous.clone(),

@@ -40,18 +40,18 @@ proptest! {
                     state.pin(oid, Repair::Backfill, "a gap");
                     models[table].has_gap = true;
                 }
-                // A backfill ends. A polled table then still has to catch up with the others.
+                // A backfill ends, which unpins a streamed table. A polled table stays pinned until transition 2.
                 1 => {
                     state.complete_backfill(oid, &progress);
                     let is_polled = state.checkpoint.source == Source::Tables;
                     models[table] = Model { read_before: now, has_gap: is_polled };
                 }
-                // The table catches up.
+                // The table is read up to the present and unpinned, so its progress advances with the other tables again.
                 2 => {
                     state.unpin(oid, &progress);
                     models[table] = Model { read_before: now, has_gap: false };
                 }
-                // The source changes, which leaves a gap in every table.
+                // The relay switches between streaming and polling, which leaves a gap in every table.
                 3 => {
                     match state.checkpoint.source {
                         Source::Slot => state.abandon_slot("a lost slot"),
@@ -76,6 +76,7 @@ proptest! {
             }
         }
 
+        // A table that is not in the registry, the state's list of tables, has no processed rows.
         let unknown_oid = TABLE_COUNT;
         prop_assert_eq!(state.progress(unknown_oid), Progress::default());
 

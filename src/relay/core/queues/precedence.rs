@@ -1,10 +1,11 @@
 //! Decides which earlier events an event must wait for. Parking checks this before it lets an event be sent.
 //!
 //! An event waits in the *queue* of its own sink and key. It also waits for earlier *unrouted* events of its key. Routing has
-//! failed for those, so they could belong to any sink, and have a queue without one. A logical message
+//! failed for those, so they could belong to any sink, and wait in a queue that has no sink. A logical message
 //! (`pg_logical_emit_message`) also waits for earlier messages with its prefix that could not be parsed, because their keys are
 //! unknown. An event never waits for the events of another sink.
 //!
+//! A key is *blocked* while it has held or *stored* (parked) events, and it then has an entry in `keys`.
 //! A *group* is the blocked keys that share a failure. A *page* is the stored events of a key that are being retried, and the
 //! key's `next_page_start` is the place of its first stored event after those, or `Place::MAX` if none is known. To *recall* an
 //! event is to take it back from its sink before it is sent.
@@ -32,7 +33,7 @@ impl Queues {
         place: Place,
     ) -> Option<GroupId> {
         for key in [Some(target.ordering_key()), prefix_key].into_iter().flatten() {
-            // The place is ignored here. It only identifies the queue of an event without a key.
+            // `QueueId::new` uses `place` only to give an event without a key a queue of its own, so it ignores the argument here.
             let routed = QueueId::new(target.sink, Some(key), place);
             for candidate in [routed.unrouted(), routed] {
                 if candidate != current
@@ -47,7 +48,8 @@ impl Queues {
 
     /// Whether an event that is queued for its sink must be taken back, because an earlier one of its key has failed.
     pub fn must_recall(&self, id: QueueId, origin: Origin, place: Place) -> bool {
-        // An event of a page may be sent only while its key is still sending that page, which `retry` identifies.
+        // The event was read from the store as part of a page, and `retry` identifies that attempt to send the page. The event is
+        // recalled if its key has since ended or abandoned the attempt.
         if let Origin::Stored { retry } = origin {
             return self
                 .key_of_retry(retry)
@@ -64,8 +66,9 @@ impl Queues {
             return false;
         }
 
-        // Otherwise, an event of a blocked key is recalled, with one exception. If the page that is being retried has newer
-        // events, they are queued behind this one, so it may stay unless an even older event is still stored or held.
+        // Otherwise, an event of a blocked key is recalled, with one exception. If the key is retrying a page with newer events, those
+        // are queued behind this event in the lane, which is the right order. This event is then recalled only if an even older event
+        // of its key is still stored or held.
         if !self.precedes_page(id, place) {
             return true;
         }
@@ -73,8 +76,9 @@ impl Queues {
         first_waiting < place
     }
 
-    /// Whether the key is retrying a page whose last event is newer than the event from the source at `place`. The latter is
-    /// then ahead of the page in the sink's lane. A page that is being recalled does not count, because it will not be sent.
+    /// Whether the event at `place`, which came directly from the source, is older than the last event of the page that its key is
+    /// retrying. The event is then ahead of the page in the sink's lane. A page that is being recalled does not count, because it will
+    /// not be sent.
     pub(super) fn precedes_page(&self, id: QueueId, place: Place) -> bool {
         let Some(key) = self.keys.get(&id) else { return false };
         let is_recalling = matches!(key.state, KeyState::Recalling(_));

@@ -6,6 +6,7 @@
 //!
 //! `rule_value` is the value that alert rules compare with their threshold, or `None` if it is unknown. A metric that answers
 //! a question, such as `RelayActive`, is 1 or 0. In a report, `looked_at` is the time of the last successful sample.
+//! `Readings::is_active` says whether this instance holds the slot.
 
 use super::super::readings::{History, Moment};
 use super::*;
@@ -436,7 +437,7 @@ fn a_slot_that_a_foreign_client_holds_has_no_active_relay() {
     assert!(value.abs() < f64::EPSILON);
     assert!(explanation.headline.contains("pid 7 (`psql`)"), "{explanation:?}");
 
-    // A standby knows that the holder is another relay.
+    // `RelayActive` asks whether any instance is relaying. A standby knows that another instance holds the slot, so it reports 1.
     let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
     let standby = RelayStatus { state: standby, ..streaming_relay() };
     let standby = Readings { is_active: false, ..readings_of(standby, monitor_report()) };
@@ -524,6 +525,8 @@ fn a_failing_monitor_makes_its_metrics_unknown() {
 
 #[test]
 fn rules_have_a_value_where_a_gauge_has_nothing_to_measure() {
+    // This report has no slot, receipts or schedule table, so the gauges, which `MetricDefinition::value` computes, have no value.
+    // Alert rules get a healthy value instead: 0, or infinity for a metric that measures the remaining space or time.
     let readings = readings_of(streaming_relay(), SlotReport { slot: None, ..monitor_report() });
     for (metric, expected) in [
         (M::SlotConfirmedLagBytes, 0.0),

@@ -3,6 +3,9 @@
 //! The relay's role, slot and publication have the name of the test's database.
 //! The helper `init` runs that command as the administrator, asserts that it succeeds, and returns its output.
 //! `run_command` connects as the relay's role unless it gets `--url`. Strings such as `a28` only become part of a database's name.
+//!
+//! `check` runs `pgoutbox check`. `findings` lists its findings of one severity, and `[""; 0]` is the empty list.
+//! `expect_finding_and_get_fix` asserts that one finding has the given severity and texts.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
@@ -155,6 +158,7 @@ async fn an_unprivileged_role_is_advised_to_use_an_admin_url_or_print(server: Se
     assert_eq!(relay_slot_count(&database).await.as_deref(), Some("0"));
 }
 
+/// `init` *adopts* a slot that another client has created: it keeps the slot, and creates the relay's stored state for it.
 async fn an_existing_slot_is_adopted(server: Server) {
     let database = Database::create(server, "adopt").await;
     database.create_outbox().await;

@@ -68,7 +68,7 @@ async fn an_unsupported_key_type_is_refused(server: Server) {
 }
 
 /// Shards divide events with the row filters of their publications, which do not apply to logical messages. The test replaces the
-/// fixture's route, which reads the table's column `created_at`.
+/// fixture's route, which reads the column `created_at` that a logical message does not have.
 async fn logical_messages_are_refused(server: Server) {
     let mut fixture = Fixture::new(server, "wal").await;
     fixture.settings = fixture
@@ -87,6 +87,7 @@ async fn logical_messages_are_refused(server: Server) {
     assert_refused(&fixture, &set.settings, "reshard", &["--to", "2"], &["messages"]).await;
 }
 
+/// Each shard's publication gets a row filter that selects the shard's keys, so the user's own filter would be lost.
 async fn reshard_refuses_a_custom_row_filter(server: Server) {
     for mode in SOURCE_MODES {
         let fixture = Fixture::new(server, mode).await;

@@ -5,6 +5,9 @@
 //!
 //! `topics.name` adds the test's unique prefix to a topic name, and `topic_suffix` removes it. With `halting`, an unmatched
 //! event halts the relay instead of being parked.
+//!
+//! The Kafka sink is named `events`, and the default key is the aggregate ID. In a template, `${name}` is a column, `${@name}` is
+//! metadata about the row, and `$$` is a literal `$`. A `regex` must match the whole value.
 
 use serde_json::json;
 

@@ -77,6 +77,7 @@ async fn tokens_authenticate_the_sink_and_are_renewed_while_it_is_idle() {
         TopicLogs::connect(&oidc_config("hush hush"), /* client ID */ "reader").await.unwrap();
     // A span is the range of offsets to read in one partition.
     let spans = logs.spans(&topic, /* since */ None).await.unwrap();
+    // The test only counts the records, so it asks for none of their headers.
     let headers = WantedHeaders { ids: vec![], extra: vec![] };
     let records = logs.read(&topic, &spans, &headers).recv().await.unwrap().unwrap();
     assert_eq!(records.len(), 2);

@@ -32,6 +32,7 @@ on_rabbitmq!(
 );
 on_each_rabbitmq!(an_event_above_a_known_limit_is_poison_and_affects_no_other);
 
+/// Builds an event with exactly one header. An event stores its header names in a list, and each value with the index of its name.
 fn event_with_header(number: u64, name: &str, value: Vec<u8>) -> RoutedEvent {
     let mut event = numbered_event("order", number, number);
     event.headers.names = Arc::new([Box::from(name)]);
@@ -91,6 +92,7 @@ async fn an_event_exactly_at_the_limits_is_delivered(version: RabbitVersion) {
     let mut largest_event = event("", "order", &longest, None, vec![b'x'; 16 * MIB]);
     largest_event.headers.values.clear();
 
+    // Compute the size of the header value with which event 1 exactly fills a frame.
     // The framing takes 8 bytes, and the content header 14.
     let frame_overhead = 8 + 14;
     // The message ID, the content type and the app ID each have a length byte.

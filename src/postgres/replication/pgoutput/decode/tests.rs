@@ -123,7 +123,7 @@ fn a_message_truncated_anywhere_is_an_error() {
 
 #[test]
 fn bytes_after_a_message_are_an_error() {
-    // These are the recorded message types without a row, which are parsed to their end.
+    // These are Begin, Commit, Origin, Relation, Type, Truncate and Message. They have no row, so they are parsed to their end.
     for kind in b"BCORYTM" {
         let mut message = recorded_message(*kind).to_vec();
         message.push(0);
