@@ -1,5 +1,8 @@
 //! Runs a relay as a service: selects its backend, reports its status, evaluates alerts, serves the HTTP endpoint, and
 //! handles signals and configuration reloads. The entry point is in [`process`].
+//!
+//! `certificate` provides the HTTP endpoint's TLS certificate, and `monitor` starts the task that samples the lag of the source.
+//! `standby_schemas` polls the schema registry on a standby instance, so that the instance reloads when there is a new schema version.
 
 mod certificate;
 pub mod status;

@@ -70,6 +70,7 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     options: TrialOptions,
 ) -> Result<TrialPlan, Failure> {
+    // The URL may lead to a connection pooler such as PgBouncer, which must not make the planning fail.
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(config)? };
     let session = client::connect(&settings, APPLICATION_NAME).await?;
     let planner = Planner {
@@ -125,7 +126,8 @@ impl Planner<'_> {
     /// Plans a trial that would store its position as the relay `name`.
     async fn plan_lasting_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
         let Context { config, settings, session } = self.context;
-        // Check only the requirements of polling here, which apply to any relay that stores a position.
+        // Check only the server requirements of polling (`SourceMode::Table`), because every relay that stores a position has them.
+        // Logical replication is not required yet, since a trial may fall back to the preview.
         let server_finding = preflight::check_server(session, settings, SourceMode::Table).await?;
         if server_finding.severity == Level::Error {
             return Err(server_finding.to_failure());
@@ -215,8 +217,8 @@ impl Planner<'_> {
                 "to store a position, choose another name with `--slot`; to advance this relay, \
                  run it with a configuration file",
             );
-            // Rule 1 applies. Read a copy of the relay's slot if possible. A polling relay usually has no slot, and `may_own_slot` then
-            // rules out another client's slot of the same name.
+            // By rule 1, this trial must not advance the relay, so it reads a copy of the relay's slot if possible. `may_own_slot` is false
+            // for a polling relay without a slot. A slot of that name then belongs to another client, and must not be copied.
             let publication = stored.publication(self.context.session).await?;
             if let Some(publication) = publication
                 && stored.may_own_slot()
@@ -224,7 +226,8 @@ impl Planner<'_> {
             {
                 return Ok(read_only(config, reason));
             }
-            // If `name` is a set of shards, `stored` is the state of one shard, with its own slot name. A set has no single position.
+            // The preview starts at the relay's position, unless `name` is a set of shards, which has no single position. In that case,
+            // `stored` is the state of one shard, whose slot name differs from `name`.
             let start = if stored.row.slot == name {
                 PreviewStart::PositionOfRelay(name.to_owned())
             } else {
@@ -334,8 +337,8 @@ impl Planner<'_> {
         Ok(is_possible.then_some(copy))
     }
 
-    /// Returns where a preview starts unless it follows a relay. A broker gets only new rows, because another poller
-    /// may be about to send the unprocessed ones.
+    /// Returns where a preview starts if it does not start at an existing relay's position. A trial that delivers sends only new rows,
+    /// because another poller may be about to send the rows that are not marked yet (`UnsentRows`).
     fn default_preview_start(&self) -> PreviewStart {
         if self.deployment.delivers() || self.options.skips_existing_rows {
             PreviewStart::NewRows

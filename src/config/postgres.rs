@@ -2,6 +2,7 @@
 //! looks up the settings that apply to an outbox table or to the prefix of a logical message.
 //!
 //! `read_or` takes a key, its default as YAML, and a parser. `need` returns a key's field, or fails if it is missing.
+//! `choice` takes pairs of an allowed word and the value to return for it. `MIB`, `PIB` and `EIB` are 1 MiB, 1 PiB and 1 EiB in bytes.
 
 use std::time::Duration;
 
@@ -218,6 +219,7 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
             .read_or("audit_budget", "12GiB", |field| field.bytes_between(MIB, PIB))?,
     };
 
+    // Reject several shards if another setting, such as `messages`, cannot work with them.
     if let Some(obstacle) = source.sharding_conflict()
         && source.sharding.has_multiple_shards()
     {

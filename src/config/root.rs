@@ -2,6 +2,7 @@
 //! derives the settings that depend on several sections.
 //!
 //! `fields.read_or(key, default, parser)` parses the YAML text `default` if the key is absent.
+//! `field.choice` takes pairs of an allowed word and the value to return for it.
 
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     // Only a Cassandra source has a consumer group.
     let is_cassandra = source.group().is_some();
     // With Cassandra, the relay's position always survives a restart. With PostgreSQL, it does only if `slot` is set.
+    // `parse_sinks` rejects a broker without such a position, because it would miss the events that are written while the relay is down.
     let has_durable_position = source.postgres().is_none_or(|it| it.slot.is_some());
     let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |field| {
         sink::parse_sinks(field, has_durable_position)
@@ -68,6 +70,7 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         grace_period: fields
             .read_or("grace_period", "25s", |field| field.duration_at_least(Duration::ZERO))?,
         http_listen: http.listen,
+        // This is the environment variable `PGOUTBOX_POD_IP`, the address at which other hosts reach the HTTP endpoint.
         pod_ip: http::pod_ip(root)?,
         http_token: http.token,
         http_shows_payloads: http.show_payloads,
@@ -89,8 +92,8 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
 
     match &mut config.source {
         SourceConfig::Postgres(source) => {
-            // `max_delay` limits the total time for which an event may wait to be batched. If the relay chooses the WAL reader's part of
-            // that wait (`gather: auto`), it must stay within the total.
+            // `max_delay` limits the total time for which an event may wait to be batched, and `batch_delay` is the WAL reader's part of
+            // that wait. With `gather: auto` (`batches_adaptively`), the user has not chosen that part, so it is reduced to fit the total.
             if source.batches_adaptively {
                 source.batch_delay = source.batch_delay.min(config.max_delay);
             }
@@ -107,7 +110,8 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         }
     }
 
-    // Shards that share a file listen on consecutive HTTP ports, so add this shard's offset. The port that was just parsed has none yet.
+    // Shards that share a file listen on consecutive HTTP ports. `replace_port_offset` subtracts one offset from the port of `http.listen`
+    // and adds another. The port was just parsed, so there is nothing to subtract.
     let previous_offset = 0;
     config.replace_port_offset(previous_offset, config.source.sharding().port_offset);
     // Remove the alert rules whose metric exists only for the other database.

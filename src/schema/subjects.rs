@@ -170,7 +170,7 @@ impl Subjects {
         }
     }
 
-    /// Releases the events that wait for a refresh of `subject`, if the registry has not answered in time.
+    /// Makes the router retry the events that wait for a refresh of `subject`, if the registry has not answered in time.
     pub fn check_timeout(&self, subject: &Subject, now: Instant) {
         let has_just_timed_out = subject.update_timeout(now);
         if has_just_timed_out {

@@ -9,10 +9,10 @@
 //! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent log.
 //! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and repeats the later rows of
 //!    their keys up to the live cursor, so that each key ends on its newest event.
-//! 3. Only then does it record the late rows, so a crash in between repeats both kinds of rows.
+//! 3. Only then does it add the late rows to the sent log. After an earlier crash, the next pass finds them again and repeats step 2.
 //!
-//! The [`Feed`] passes rows on to the relay, and holds each topic's current progress. That progress waits in the feed's
-//! *ledger*, and is stored only after those rows are settled.
+//! The [`Feed`] passes rows on to the relay, and holds each topic's current progress. `queue_progress` puts that progress, and
+//! any rows for the sent log, into the feed's *ledger*. They wait there until all rows passed on so far are settled, and are then stored.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -147,7 +147,7 @@ impl Sweeper {
     }
 
     /// Starts a pass for the most overdue sweep, if any is due. No pass starts until the late rows of the previous one are in
-    /// the sent log, because it would find them again.
+    /// the sent log, because it would find them again. With the sabotage `SkipSweep`, no pass ever starts, so late rows are lost.
     fn start_due_pass(&self, feed: &Feed) -> Option<Pass> {
         if feed.ledger.lock().has_unrecorded_late_rows || sabotage::active(Fault::SkipSweep) {
             return None;
@@ -168,7 +168,8 @@ impl Sweeper {
 
         // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
         let partitions = start.partition_floors(feed.outbox.own_partitions());
-        // `with_late_rows` keeps the scan from skipping a minute that a cached listing of the table shows as empty.
+        // An ordinary scan may skip the minutes that had no rows when the table's buckets were last listed. A late row may have arrived
+        // in such a minute since then, so `with_late_rows` keeps this scan from relying on that cached list.
         let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done)
             .with_late_rows();
         Some(Pass {
@@ -189,6 +190,7 @@ impl Pass {
         // The sweep header is only needed if a receiver would otherwise discard the events as duplicates.
         let sweep_header =
             feed.outbox.config.adds_sweep_header.then_some((SWEEP_HEADER, Some(now.as_bytes())));
+        // `pairs::encode` packs header names and values into one byte string.
         let late_row_headers = pairs::encode(&[&[late_header], sweep_header.as_slice()].concat());
         let repeated_row_headers = sweep_header.map(|header| pairs::encode(&[header]));
 

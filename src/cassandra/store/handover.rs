@@ -1,8 +1,12 @@
 //! Stores what `init` must know to adopt the offsets that a consumer group has committed in the application's lock table.
 //!
-//! The offsets alone are not enough, for two reasons. They do not name their outbox table. And a relay commits them before
-//! it has *swept* that far, which means searched for rows that were inserted late, so a successor would miss those rows.
-//! A *handover* record supplies both facts, and is kept when the group is dropped.
+//! The *lock table* is where the application's own consumers, and also the relay, commit one offset per partition. When `init` sets up
+//! a group, the new relay (the *successor*) starts from those offsets. The offsets alone are not enough, for two reasons. They do not
+//! name their outbox table. And a relay commits an offset before it has *swept* that far, which means searched for rows that were
+//! inserted late, so a successor would miss those rows.
+//!
+//! A *handover* record therefore names the outbox table, and says how far each partition was swept. It is stored in pgoutbox's own
+//! *state table*, and is kept when the group is dropped.
 
 use std::collections::BTreeMap;
 
@@ -79,6 +83,7 @@ impl Handover {
         for (shard, shard_state) in (0..).zip(Registry::new(client, config).relay_states(group)) {
             let progress =
                 LeaseRow::read(&shard_state).await?.map(|row| row.progress).unwrap_or_default();
+            // `start` records where the group began to read the topic.
             let Some((progress, start)) = progress.topics.get(topic).zip(group.topics.get(topic))
             else {
                 continue;
@@ -108,8 +113,10 @@ impl Handover {
         }
     }
 
-    /// Returns the offset up to which a partition counts as consumed. That is `lock_offset`, from the lock table, if another
-    /// consumer has committed it. If a relay may have committed it, it counts only as far as that relay had swept.
+    /// Returns the offset up to which a partition counts as consumed. `lock_offset` is the partition's offset in the lock table.
+    ///
+    /// An offset beyond anything that the relay committed comes from another consumer, and is returned unchanged. Any other offset may
+    /// be the relay's, so the result goes back to where the relay had swept.
     pub fn floor(&self, partition: u32, lock_offset: Offset) -> Offset {
         match self.rewinds.get(&partition) {
             Some(rewind) if lock_offset <= rewind.committed => rewind.swept.min(lock_offset),

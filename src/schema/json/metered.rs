@@ -71,8 +71,8 @@ impl Json for MeteredJson {
     type PreparedKey = String;
     type StringBuffer = ();
 
-    // The payload is an ordinary `serde_json` value. So it keeps the validator's tuning of member lookups for that type, and
-    // cannot contain itself.
+    // `KEYS_PER_LOOKUP` tunes how the validator looks up an object's members. The payload is a `serde_json` value, so the crate's own
+    // tuning for that type applies. `ACYCLIC` promises that no value contains itself.
     const KEYS_PER_LOOKUP: usize = SerdeJson::KEYS_PER_LOOKUP;
     const ACYCLIC: bool = true;
 

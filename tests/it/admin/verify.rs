@@ -1,6 +1,18 @@
 //! Tests `pgoutbox verify`, which compares Kafka topics with the outbox tables.
 //!
 //! The tests are in the submodules. This file has the functions that run the command and summarize its report.
+//!
+//! | Submodule | Subject |
+//! |---|---|
+//! | `deviations` | Real differences between an outbox and its topic, and events that are absent for a good reason |
+//! | `tables` | Tables that have quoted names, are polled, or have no transaction ID column |
+//! | `filtered` | A publication with a row filter and a column list |
+//! | `migration` | `verify --migration`, which compares Debezium's records with those that pgoutbox would write |
+//! | `history` | The fixture for an outbox whose events were relayed under a series of configurations |
+//! | `earlier_routes` | Events that an earlier configuration dropped or sent elsewhere |
+//! | `other_sinks` | Events that cannot be checked, because their sink is not Kafka |
+//! | `missing_events` | Events that are really lost, and the resend that `verify` advises for them |
+//! | `skipped_rows` | Rows that `init --existing skip` excluded |
 
 mod deviations;
 mod tables;
@@ -46,8 +58,8 @@ fn nonzero_counts(report: &Value) -> Vec<(&str, u64)> {
 /// Edits the stored progress so that every existing row counts as processed, even while other tests have transactions open
 /// on the server. The relay must be stopped, or it would overwrite that progress.
 pub(crate) async fn record_all_rows_as_processed(database: &Database) {
-    // The row `<slot>/state` keeps the relay's progress as JSON in the column `polled`, in both modes. `own` is this statement's
-    // transaction ID. The update sets:
+    // The row `<slot>/state` keeps the relay's progress as JSON in the column `polled`, even if the relay streams from the WAL.
+    // `own` is this statement's transaction ID. The update sets:
     // - `at` and `position`, the time and the LSN of the progress, to the present;
     // - `snapshot` and `horizon`, which say which transactions are processed, to include all those before `own`. The text `own:own:` is a
     //   `pg_snapshot` with no open transaction;

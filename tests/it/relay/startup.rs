@@ -74,6 +74,7 @@ fn an_invalid_log_filter_is_reported() {
 #[test]
 fn a_closed_output_pipe_causes_no_panic() {
     let directory = TempDir::new().unwrap();
+    // This configuration is valid, but nothing listens on port 1, so `check` fails.
     let file = directory.path().join("away.yaml");
     fs::write(&file, "source: {postgres: {url: \"postgres://me@127.0.0.1:1/shop\"}}\n").unwrap();
     let file = file.to_str().unwrap();

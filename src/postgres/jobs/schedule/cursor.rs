@@ -1,5 +1,8 @@
 //! Decides where in a schedule table's index each *round*, one attempt to move due rows, starts its scan.
 //!
+//! A *schedule table* holds future events, which the relay *moves* to the outbox when they are due. Its index is on
+//! `(deliver_at, schedule_id)`.
+//!
 //! While an old snapshot holds back vacuum, the entries of moved and canceled rows stay at the start of the index, and a
 //! *full scan* from there visits them all. Full scans then run less often, and other scans start after the dead entries.
 //!
@@ -79,7 +82,8 @@ impl ScanCursor {
         }
         let was_full_scan = began >= self.next_full_scan;
         if was_full_scan || hit_scan_limit {
-            // The remaining pause is zero after a full scan. Each further round of an unfinished scan extends the pause by its own cost.
+            // Postpone the next full scan by a multiple of this round's duration. If this round began a full scan, `remaining_pause` is
+            // zero. If it continued an unfinished scan, its pause is added to what remains from the earlier rounds.
             let remaining_pause = self.next_full_scan.duration_since(began);
             let pause = remaining_pause + scan_time.saturating_mul(FULL_SCAN_PAUSE_FACTOR);
             let min_pause =

@@ -26,6 +26,7 @@ const FRAGMENTS: [(&str, &str); 6] = [
     // This condition on `pg_attribute` selects the outbox columns that get a fresh value at the move, instead of a copied one:
     // identity and generated columns, the status column (`$mark$`), the creation time (one of `$times$`), and columns that default
     // to a sequence or the transaction ID. With old values there, polling and the audit would take the row for an old one, and skip it.
+// The `CASE` keeps generated columns away from `pg_get_expr`, which cannot print column references without a table (OID 0).
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
             OR attname = ANY ($times$) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
             OR EXISTS (SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
@@ -36,6 +37,7 @@ const FRAGMENTS: [(&str, &str); 6] = [
         JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
         JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = outbox AND NOT has_sequence_privilege($role$, seqrelid, 'USAGE, UPDATE')"),
     // This is the name of a logical replication subscription that writes the schedule table, or NULL.
+// Element 2 of `parse_ident` is the table's name without its schema.
     ("$subscription$", "(SELECT min(subname::text) FROM pg_subscription_rel JOIN pg_subscription AS subscription ON subscription.oid = srsubid
         WHERE srrelid = (SELECT class.oid FROM pg_class AS class
                          WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name))"),
@@ -81,6 +83,7 @@ impl ScheduleTable {
         let Some(row) = rows.first() else { return Ok(None) };
         let Some(problem) = row.get(0) else { return Ok(None) };
         let message = format!("cannot move scheduled events from `{}`: {}", self.name, problem);
+        // If the query names no fix, advise running `pgoutbox init` (`INIT`) as an administrator.
         let fix = row.get(1).map_or_else(|| format!("`{INIT} --url ADMIN`"), str::to_owned);
         Ok(Some(Failure::fixable(message).fix(fix)))
     }
@@ -89,6 +92,7 @@ impl ScheduleTable {
     pub(super) fn candidate_columns(&self, role: Role) -> Vec<&str> {
         match self.outbox.columns.get(role.name()) {
             Some(ColumnConfig::Name(name)) => vec![name],
+            // The role is configured as a constant or as NULL.
             Some(_) => Vec::new(),
             None if role == Role::Id => vec![role.name()],
             None => role.default_columns().into(),
@@ -119,9 +123,11 @@ impl ScheduleTable {
             .as_ref()
             .and_then(|it| it.values.as_ref())
             .map(|[unsent, _sent]| literal(&literal(unsent)));
+        // A row's creation time is in `created_at`, or in the column by which retention measures the row's age.
         let time_columns = ["created_at"]
             .into_iter()
             .chain(retention.as_ref().and_then(|it| it.column.as_deref()));
+        // This is the database role, which `$role$` needs as a string literal and `$grantee$` as an identifier.
         let role = |quote: fn(&str) -> String| {
             self.role.as_deref().map_or("current_user".to_owned(), quote)
         };
@@ -129,6 +135,7 @@ impl ScheduleTable {
         fill_template(
             &template,
             &[
+                // Each table is available as an identifier and, with the suffix `_name`, as a string literal.
                 ("$outbox$", &outbox),
                 ("$outbox_name$", &literal(&outbox)),
                 ("$schedule$", &schedule),

@@ -92,7 +92,7 @@ impl Batching {
     }
 
     /// Adapts the limits to the number of producers. Each producer after the first raises the request rate by only a
-    /// quarter of the base rate, because it does not make requests cheaper for the broker.
+    /// quarter of the base rate, because the budget protects the broker, whose cost per request is the same with more producers.
     pub fn set_producer_count(&mut self, producers: usize) {
         self.max_in_flight = MAX_IN_FLIGHT * producers;
         self.request_interval = BASE_REQUEST_INTERVAL.div_f64(0.75 + 0.25 * producers as f64);
@@ -242,8 +242,8 @@ mod tests {
 
     #[test]
     fn partitions_take_turns_beyond_the_budget() {
-        // 20 partitions get 4,000 events in a second. The margin of 40 requests covers the 16 for which there is credit at
-        // the start, and a final one for each partition after that second.
+        // 20 partitions get 4,000 events in a second. `budget` is the 800 requests that one second allows. The margin of 40 covers
+        // the 16 requests of the initial credit (20 ms at 1.25 ms each), and a final request for each partition after that second.
         let budget = usize::try_from(1_000_000 / BASE_REQUEST_INTERVAL.as_micros()).unwrap();
         let (requests, longest) = simulate(20, 5, 500, Load::Live);
         assert!((budget..budget + 40).contains(&requests), "{requests}");

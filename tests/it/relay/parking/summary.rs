@@ -2,7 +2,7 @@
 //! suggest only commands that are safe to paste into a shell.
 //!
 //! The fixture has an outbox and the topic `order`. Its `write_…` methods take an aggregate type, which selects the topic,
-//! a key, and the numbers that identify the events.
+//! a key, and the numbers that identify the events. The output shows an ordering key as `TYPE/KEY`, such as `order/a`.
 //!
 //! `browser.wait_for` waits until the element with the given CSS selector contains all the given texts. `browser.call` sends a
 //! command of the Chrome DevTools Protocol.
@@ -65,11 +65,12 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
         assert_eq!(event_lines, 27, "{options}");
     }
 
-    // The web UI shows the same totals, and does not offer the text from event 1 as a command.
+    // The web UI shows the same totals, and does not offer the text from event 1 as a command. Its headline, `#sentence`, is about the
+    // 26 events of `order/a`, so event 1 is the one with another cause.
     let mut browser = open_web_ui(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
-    // The section on parked events must directly follow the section `#now`.
+    // The section on parked events must directly follow `#now`, the summary of the relay's current state.
     browser.wait_for("#now + #parked", &[&large_event_id, "touch ran"]).await;
     browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
     let commands = browser.evaluate(COPYABLE_COMMANDS_JS).await;
