@@ -16,6 +16,9 @@
 //!
 //! The relay reads as a consumer *group*. A *sweep* reads a past period again, and the *sent log* has the records of what
 //! was sent, by which a sweep recognizes a late row.
+//!
+//! The submodule `feed` sends the reader's pages to the relay. `resender` serves `pgoutbox resend`, and uses `redirect` if the operator
+//! has named a destination other than the routed one.
 
 mod ledger;
 mod feed;
@@ -65,7 +68,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 pub struct SessionResources {
     /// The outbox table and the relay's consumer group, both validated.
     pub connected: GroupConnection,
-    /// The channel on which a resend to another destination submits its events to the core.
+    /// The channel to the core for the events of a *redirected* resend, which go to a destination that the operator has named.
     pub orders: mpsc::Sender<ResendOrder>,
     pub lease: Arc<Mutex<Lease>>,
     /// Identifies this process's locks in the application's lock table, which keep the group's other consumers out.
@@ -98,6 +101,7 @@ impl CassandraSource {
         let SessionResources { connected, orders, lease, locks, starts, progress, abandoned } =
             resources;
         let outbox = &connected.outbox;
+        // This is the partition of the state table that belongs to this relay or shard.
         let relay_state = connected.own_state();
         let (sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
         // `progress.position` is the number of the first unsettled page, so everything before that page starts out as confirmed.

@@ -1,6 +1,7 @@
 //! Checks a Kafka sink, for `pgoutbox check`: whether its brokers are reachable, and its topics accept and retain all events.
 //!
-//! `sink::kafka::cluster` sends the metadata and configuration requests. This module turns the responses into findings.
+//! `sink::kafka::cluster` sends the metadata and configuration requests. This module turns the responses into findings. The submodule
+//! `faults` finds the settings and states that make one topic reject or lose events, and `topics` reports them for all topics.
 
 mod faults;
 mod topics;

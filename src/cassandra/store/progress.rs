@@ -67,7 +67,7 @@ pub struct ResendProgress {
     /// options nor this field, so the `resend` command can tell from `false` that its request was not understood.
     pub is_extended: bool,
 
-    // The remaining fields are used only by a resend to another destination.
+    // The remaining fields are used only by a resend that the operator has redirected from the routed destination to another one.
     /// The number of events that were rejected or kept failing.
     pub not_sent: u64,
     /// The reasons for the first few of the events that were not sent.
@@ -81,7 +81,8 @@ pub struct ResendProgress {
     /// The hashes of the keys whose remaining events are not sent. The flag is `true` if an event of the key kept failing,
     /// and `false` if the key has parked events.
     pub omitted_keys: Vec<(u64, bool)>,
-    /// The hashes of the keys whose latest event was rejected after an earlier one was sent.
+    /// The hashes of the keys whose latest event was rejected after an earlier one was sent. These keys currently end on an old event,
+    /// so the `resend` command adds them to `stopped` when it reports the incomplete keys.
     pub rejected_keys: BTreeSet<u64>,
 }
 

@@ -8,7 +8,8 @@
 //! - `stale`: the keys whose last record in Kafka is a duplicate of an older event.
 //! - `copies`: the duplicate records.
 //! - `missing` and `absent`: the events that are not in Kafka. Absent ones have a valid reason, such as being parked.
-//! - `elsewhere`: the events that an earlier configuration dropped or sent to another destination.
+//! - `elsewhere`: the events that an earlier configuration dropped or sent to another destination. Of these, `found` have a record
+//!   there, and `unverified` went to a destination that cannot be read back.
 //! - `not_read`: the number of events for each sink other than Kafka, which cannot be read back.
 //! - `notes`: the checks that were skipped.
 

@@ -6,14 +6,14 @@
 //! | `idle` | There is no outage. |
 //! | `waiting` | The retained WAL is within the budget. |
 //! | `parking` | The budget was exceeded, and the relay parks events. |
-//! | `capped` | Parking is paused, because it may take at most a tenth of the WAL written during the outage. |
+//! | `capped` | Parking is paused, because its own writes may amount to at most a tenth of the WAL written during the outage. |
 //! | `halted` | An event of a halting route cannot be parked. |
 //!
 //! `fixture.write(events, keys, unrelated_bytes)` commits events over that many ordering keys, followed by unrelated WAL.
 //! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
 //!
 //! `fixture.sink.stop()` begins an outage of the sink, and `start()` ends it. `halting` sets `refused: halt` on the routes, and
-//! `with_short_waits` makes the relay park and retry within seconds.
+//! `with_short_waits` makes the relay park and retry within seconds. The fixture's sink is named `events`.
 
 use serde_json::{Value, json};
 
@@ -105,7 +105,7 @@ async fn capped_parking_resumes_after_unrelated_wal_is_written() {
     let mut fixture = create_fixture(OutageSink::webhook().await, source).await;
     let mut relay = Relay::streaming(&fixture.settings).await;
 
-    // The WAL consists almost only of these 2,000 events, so less than a tenth of them may be parked.
+    // Write 20 × 100 events and no unrelated WAL. Parking writes an event to the WAL again, so the cap of a tenth allows fewer than 200.
     fixture.sink.stop().await;
     for _ in 0..20 {
         fixture.write(100, 50, 0).await;
@@ -210,6 +210,7 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
 async fn a_reload_neither_waits_for_a_dead_sink_nor_repeats_the_events_of_another() {
     let mut fixture = create_fixture(OutageSink::proxied_kafka().await, json!({})).await;
     let OutageSink::ProxiedKafka(topics, _) = &fixture.sink else { unreachable!() };
+    // Mail goes to the healthy stdout sink `out`, and all other events go to Kafka, which is stopped below.
     let routes = json!([{"match": {"aggregate_type": "mail"}, "sink": "out"}, {"sink": "events", "topic": topics.name("order")}]);
     let settings = fixture
         .settings

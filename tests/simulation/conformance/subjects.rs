@@ -16,14 +16,15 @@ use crate::source::Wal;
 use crate::store::{Lease, MemoryStore};
 
 pub trait StoreUnderTest {
-    /// Replaces the session with one whose stream starts at this LSN.
+    /// Replaces the session with one whose stream starts at this LSN, and returns the store's summary of its parked events.
     async fn open(&mut self, start: u64) -> StoreContent;
     /// Lets another process take over the store, which fences the current session.
     async fn supersede(&mut self);
     fn submit(&mut self, job: StoreJob);
     async fn answer(&mut self) -> StoreAnswer;
 
-    /// Returns whether a write's `barrier` is valid, given the barrier from `before` that write. By default, it must advance.
+    /// Returns whether a write's `barrier`, the position that must be durable for the write to survive a failover, is valid. By default,
+    /// there must be one, and it must be later than `before`, the barrier from before that write.
     fn is_valid_barrier(&self, barrier: Option<Position>, before: Option<Position>) -> bool {
         barrier.is_some_and(|barrier| before.is_none_or(|before| barrier > before))
     }

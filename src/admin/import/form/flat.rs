@@ -58,10 +58,12 @@ pub(super) fn add_if_recognized(
             named.filter_map(|(name, entry)| Some(Setting::from_scalar(rename(name)?, entry)));
         Options::of(settings).map(restore_alias_spelling)
     };
+    // Builds the options of a Debezium Server. Removing `debezium.source.` or `debezium.` gives them Kafka Connect's names.
     let server_options =
         || options(&|name| name.starts_with("debezium.").then(|| without_server_prefix(name)));
 
-    // Whatever precedes `connector.class` is the prefix of all of the connector's options.
+    // Whatever precedes `connector.class` is the prefix of all of the connector's options. If several names end that way, the shortest
+    // prefix is used.
     let prefix = names
         .iter()
         .filter_map(|name| name.strip_suffix(CONNECTOR_CLASS_OPTION))

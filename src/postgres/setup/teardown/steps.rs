@@ -4,6 +4,10 @@
 //! that another relay or client may need is always kept.
 //!
 //! A `DropLocking` step locks one of the application's tables. A *wakeup trigger* notifies a polling relay of new rows.
+//!
+//! A [`DropTarget`] is one relay or shard to remove. Its `name` is that of its slot and stored state, and `None` for a temporary slot.
+//! Its `source` has its configuration, if that is known, and its `relays` are the stored states of all relays in the database.
+//! The imported module `schema` provides the SQL for the receipt tables.
 
 use std::time::Duration;
 
@@ -87,8 +91,8 @@ pub async fn execute(
         }
     }
 
-    // Deleting receipts can take long, so its SQL raises the statement timeout to `REMOVAL_LIMITS`. The client's deadline must allow
-    // for that. `Limits::INHERITED` keeps the SQL session's timeouts.
+    // Deleting receipts can take long, so its SQL raises the statement timeout to `REMOVAL_LIMITS`. The other statements keep the SQL
+    // session's timeouts (`Limits::INHERITED`). `followed_by` extends the client's own deadline, so that it allows for both.
     let removes_receipts =
         steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
     let limits = if removes_receipts {
@@ -144,6 +148,7 @@ pub async fn plan_steps(
     // Find out whether the receipt tables exist. `ReceiptAccess::read` takes a role, for which `None` means the connected one.
     let current_role = None;
     let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
+    // All targets share their receipts and the schema, so the first target plans those steps for all of them.
     if has_receipts && let Some(first) = targets.first() {
         steps.extend(first.receipts_step(session, &target_names).await?);
     }

@@ -45,6 +45,7 @@ pub(super) struct SortedRows<'a> {
 pub(super) struct RowLocations {
     /// The table OID, key and condition of the query that listed them.
     query_id: (u32, String, String),
+    /// The key and location of each listed row, in the order of the keys.
     rows: KeyList<Location>,
 }
 
@@ -72,7 +73,8 @@ impl SortedRows<'_> {
             .await?
         {
             Some(_) => {
-                // With stale statistics, the planner would sort all remaining rows for every page.
+                // Disable sorting to force the use of the index. With stale statistics, the planner would otherwise sort all remaining
+                // rows for every page.
                 let mut query = self.page_query(&self.condition_after(after));
                 query.statement_limits = query.statement_limits.with(QuerySetting::NoSort);
                 self.scan(query).await
@@ -121,6 +123,7 @@ impl SortedRows<'_> {
             *locations = self.locate(after).await?;
         }
 
+        // Look at the next rows of the list, whose `locators` are their locations. `is_last` says that the query has no rows after them.
         let listed = locations.rows.next_page(self.limits.rows);
         let last_key = listed.keys.last().copied();
         let tids: Vec<_> = listed
@@ -151,7 +154,7 @@ impl SortedRows<'_> {
         }
 
         let end_if_more_follow = if listed.is_last { None } else { last_key };
-        // The byte limit may have cut the page short.
+        // If the byte limit has cut the page short, `cut_at` is the last key that fitted, and the next page starts after that key.
         let continue_after = page.cut_at().or(end_if_more_follow);
         Ok((page, continue_after))
     }

@@ -1,7 +1,8 @@
 //! Defines the inputs, effects and queries that the tracker exchanges with its driver: the WAL guard or the simulation.
 //!
 //! The tracker works in *checks*, which are fixed sequences of queries. It issues one [`Query`] at a time, and the driver
-//! answers with the corresponding [`Response`].
+//! answers with the corresponding [`Response`]. A [`Catalog`] describes the relay's outbox tables, and a [`WalSnapshot`] pairs a
+//! transaction snapshot with the end of the WAL at that time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,8 @@ pub struct TrackerConfig {
 #[derive(Debug)]
 pub struct OwnedState {
     pub state: State,
-    /// The transactions in which this session wrote its state. The tracker ignores them when it asks whether anything has been committed.
+    /// The transactions in which this session wrote its state. The tracker ignores them when it looks for new commits, so that one write
+    /// of the state does not become the reason for the next.
     pub own_transactions: OwnTransactions,
     /// The catalog that `state` reflects.
     pub catalog: Catalog,
@@ -80,11 +82,13 @@ pub struct Effects {
 
 #[derive(Debug)]
 pub enum Query {
-    /// Count the rows inserted into or updated in the relations with these OIDs.
+    /// Count the rows inserted into or updated in the relations with these OIDs. The count reveals writes that produce no event, whose
+    /// rows may count as unprocessed until the tracker stores newer progress.
     Statistics(Vec<u32>),
     /// Take a snapshot and read the end of the WAL. Fail if another session has taken over, or the server has restarted.
     Snapshot,
-    /// Describe the configured tables and those with the `known` OIDs, unless `current` is up to date.
+    /// Read a new catalog, unless `current` is up to date. It describes the configured tables, and also those whose OIDs the relay
+    /// already has on record (`known`), which may have been renamed since.
     Catalog { current: Arc<Catalog>, known: Vec<u32> },
     /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
     ///
@@ -93,13 +97,13 @@ pub enum Query {
     Survey { state: State, tables: Vec<(Arc<Table>, SurveyGoal)> },
     /// Read the slot's positions and the server's next transaction ID.
     Slot,
-    /// Find out what the publication omits.
+    /// Find out whether the publication omits rows or columns that the relay needs.
     Coverage,
     /// Apply this change to the stored state.
     Write(StateChange),
     /// Read the current end of the WAL.
     WalEnd,
-    /// Find out whether `init` has migrated a state of the legacy format 0, in which the relay stores no progress.
+    /// Find out whether `pgoutbox init` has migrated the stored state from its oldest format, which has no columns for progress.
     Format,
 }
 
@@ -115,6 +119,7 @@ pub enum Response {
     Slot(SlotSample),
     /// The first omission of the publication, or `None` if it covers all tables.
     Coverage(Option<Failure>),
+    /// The answer to [`Query::Write`]: the state as it is now stored, and the updated [`OwnedState::own_transactions`].
     Written {
         state: State,
         own_transactions: OwnTransactions,

@@ -32,6 +32,7 @@ impl Parker {
             }
 
             let must_wait = |unsettled: &Unsettled| {
+                // `queues` tracks the waiting events of each key and sink. It demands a recall if an earlier event of this key has failed.
                 if queues.must_recall(unsettled.queue(), unsettled.origin, unsettled.place) {
                     return true;
                 }
@@ -76,7 +77,8 @@ impl Parker {
             return;
         }
 
-        // An exhausted source reads nothing more until all its events are settled. `is_half_full` refers to the window.
+        // The source is *exhausted* if it has read all that it may, and continues only once those events are settled. `is_half_full`
+        // says that half of the window is in use, so that reading would soon stop too.
         let holds_up_source =
             has_wal_pressure || self.outage.is_source_exhausted || self.is_half_full(cx);
         let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
@@ -108,10 +110,12 @@ impl Parker {
             let crowds_window = is_full && sink.unsettled_count() > total / 4;
             let can_park = self.has_store() && !self.queues.store.is_full();
             if (has_wal_pressure || crowds_window) && can_park {
+                // `sink` is the core's dispatcher, and `sink.sink` is the broker's client. A partition is stalled if its acknowledgements
+                // are overdue.
                 sink.sink.withdraw_stalled();
             }
 
-            // The status reports a sink as slow if it stays saturated.
+            // A sink is *saturated* if it has most of the events in a half-full window. If that lasts, the status reports it as slow.
             let is_saturated = is_half_full && sink.unsettled_count() > total / 2;
             sink.set_saturated(is_saturated, cx.now.instant);
 
@@ -133,9 +137,11 @@ impl Parker {
             // harmless only in a total outage without WAL pressure, when it would not be parked anyway.
             let may_test_with_held =
                 self.is_outage(cx) && !cx.pipeline.pressure.requires_eviction();
-            // A stop and an operator's request both wait for running retries, so no test event stays then.
+            // A stop, and an operator's request such as `parked skip`, wait until all running retries have ended. A test event is such
+            // a retry and would delay them, so no test event stays queued then.
             let may_test = cx.shutdown.is_running() && !self.has_request();
-            // `MAX_PROBES_PER_SINK` limits the test events, as does a quarter of the window, but one is always allowed.
+            // Despite its name, `MAX_PROBES_PER_SINK` limits test events. They may also take at most a quarter of the window, but a
+            // single test event is always allowed.
             let mut test_events_left =
                 MAX_PROBES_PER_SINK.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {
@@ -167,6 +173,7 @@ impl Parker {
             for (event, failure) in evicted {
                 self.on_rejected(cx, event, failure, FailureOrigin::OpenBreaker);
             }
+            // The evicted events now block their keys, so take back the later events of those keys too.
             self.recall_blocked(cx);
         }
     }

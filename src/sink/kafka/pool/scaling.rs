@@ -47,9 +47,9 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to back off before the next resize, after one that failed or did not help.
 const RESIZE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
-/// From this latency on, growth is judged by the rate of completed requests, because the other two measures would mislead. The latency
-/// before the resize is understated, as the queue is still building up. Both the latency and the rate of events after it are inflated by
-/// the backlog that arose while sending was stopped for the resize.
+/// Growth is normally judged by the latency and the rate of events. From this latency on, it is judged by the rate of completed requests
+/// instead, because the normal measures would mislead. Before the resize, the queue is still building up, so the latency is understated.
+/// After the resize, the backlog that arose while sending was stopped inflates both the latency and the rate of events.
 const HIGH_LATENCY: Duration = Duration::from_secs(1);
 /// Caps the measured latency, and thereby the length of a period and the delay before new producers are measured.
 const MAX_LATENCY: Duration = Duration::from_secs(5);
@@ -234,7 +234,8 @@ impl Scaling {
         }
 
         let period = self.end_period_if_due(size, now)?;
-        // Return to the minimum size if there are too many topics, or if the pool has restarted with a single producer after a failure.
+        // Return to the minimum size if there are too many topics, or if the pool is below that size. The latter happens after a failure,
+        // when the pool restarts with a single producer.
         if size < self.min_size || active_topics > MAX_TOPICS_TO_GROW {
             self.state = ScalingState::Steady;
             // A resize tests its new producers by connecting them to the leaders of the topics in use. Without such a topic, it could not
@@ -328,6 +329,7 @@ impl Scaling {
         self.current_period = Measurement::default();
         self.previous_period = None;
         self.busy_at = now;
+        // The warm-up lasts two round trips at the last measured latency, and at least half of the shortest period.
         self.sampled_at = now + (MIN_PERIOD / 2).max(self.latency * 2);
     }
 

@@ -9,6 +9,9 @@
 //! `printed_until_event` waits until the trial has printed the given event, and returns the numbers of all that it has printed.
 //! `database.confirmed()` returns the confirmed position of the slot that is named after the database. `OUTBOX_WITH_STATUS` is
 //! polled by setting its column `processed_at`, and `OUTBOX_WITH_XID` by reading its transaction ID column.
+//!
+//! `start_trial` takes further command-line options, and waits until the trial reads the outbox. A trial's default slot and publication
+//! are both named `pgoutbox`. `count_rows` takes the SQL that follows `SELECT count(*) FROM`.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, database_with,
@@ -265,6 +268,8 @@ async fn init_after_a_printing_trial_reports_the_printed_rows_as_skipped_or_send
         let init = Relay::command(&settings, "init", &options);
         assert!(init.status.success(), "{init:?}");
         let _relay = Relay::streaming(&settings).await;
+        // Event 1 preceded the trial, and event 2 was printed by it. `--existing` decides whether those two rows are sent. Event 3 came
+        // after the trial, and is sent in either case.
         if existing == "send" {
             assert_eq!(production.wait_for_delivered(3), [1, 2, 3], "{mode}");
         } else {

@@ -31,6 +31,7 @@ async fn a_poll_that_waits_for_a_rewrite_loses_nothing(mut fixture: Fixture) -> 
     fixture.admin_command(&["init"]);
     let relay = fixture.start_relay().await;
 
+    // Suspend the relay, so that it cannot read event 1 before the rewrite has locked the table.
     relay.signal("STOP");
     fixture.insert_event(1).await;
     let migration = fixture.open_transaction("ALTER TABLE outbox ALTER attempts TYPE bigint").await;

@@ -19,7 +19,12 @@ use super::fixture::{
 };
 use crate::support::{Proxy, Refusal, free_port};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// Each scenario becomes a test. `unless "name"` also runs the scenario with that sabotage enabled, and requires it to fail:
+//
+// - `ignore_incarnation`: the relay does not notice a restart or failover of the server, and keeps the progress that it has in memory.
+// - `trust_copies`: the relay trusts stored state that was restored from a dump.
+// - `ignore_horizon`: the relay ignores the stored transaction ID before which all rows count as processed, and judges a row only
+//   by the value in its `xid` column.
 scenarios!(
     a_failover_to_a_lagging_standby_discards_the_progress_in_memory unless "ignore_incarnation",
     restored_state_counts_no_row_as_processed unless "trust_copies",
@@ -73,6 +78,7 @@ async fn restored_state_counts_no_row_as_processed(mut fixture: Fixture) -> Scen
     fixture.insert_event(1).await;
 
     fixture.restore_on_new_server().await;
+    // The restored progress must not count here. So `clean` keeps event 1, and the relay refuses to start because of that one row.
     expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1])?;
     Refusal::from_run(&fixture.settings, &[])
         .await
@@ -106,7 +112,8 @@ async fn edited_state_halts_until_it_is_accepted(fixture: Fixture) -> ScenarioRe
     let refusal =
         Refusal::from_run(&fixture.settings, &[]).await.assert_error(1, &["or a manual edit"]);
 
-    // The fix offers to send both rows, or to trust the state with `--accept` and send only event 2.
+    // The fix offers to send both rows, or to trust the state with `--accept`. Only event 2 is sent then, because the first `init`
+    // recorded the existing event 1 as processed.
     assert!(
         refusal.fix.contains("send 2 rows: ") && refusal.fix.ends_with("send 1 row"),
         "{refusal:?}"

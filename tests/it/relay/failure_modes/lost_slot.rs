@@ -44,6 +44,7 @@ async fn assert_lost_slot_is_recovered(server: Server, extra_columns: &str) {
     let load = Workload::endless().start(&database).await;
     let mut reader = Reader::new(&topics);
     let mut relay = Relay::streaming(&settings).await;
+    // Let the relay deliver some events before it dies. The exact number does not matter.
     reader.read_count(100);
     relay.kill();
 

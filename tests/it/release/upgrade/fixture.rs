@@ -134,8 +134,8 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         state.replace_range(range, if sees_seed { "${after_seed}" } else { "${before_seed}" });
     }
 
-    // A stored `horizon` has a transaction ID that separates older rows from newer ones. Only its order relative to the seed's
-    // transaction matters, so it becomes `${before_seed_xid}` or `${after_seed_xid}`.
+    // The state's `horizon` fields hold transaction IDs that act as cutoffs, such as the one from which rows must have receipts. It only
+    // matters whether the seed is before or after such a cutoff, so each becomes `${before_seed_xid}` or `${after_seed_xid}`.
     let seed_xid = database.sql().value("SELECT xid FROM outbox LIMIT 1").await.unwrap();
     let horizon_placeholder = |found: &Captures<'_>| {
         let is_after = found[2].parse::<u64>().unwrap() > seed_xid.parse().unwrap();
@@ -146,7 +146,8 @@ async fn with_placeholders(deployment: &Deployment, mut state: String) -> String
         .replace_all(&state, horizon_placeholder)
         .into_owned();
 
-    // In the row whose slot name ends with `/state`, `epoch` holds the writer's transaction ID.
+    // In the row whose slot name ends with `/state`, `epoch` holds the writer's transaction ID. The replacement keeps group 1, and
+    // appends the literal text `${writer}`, because `$$` is an escaped dollar sign.
     state =
         regex(r#"(/state",\s+"epoch": )\d+"#).replace_all(&state, "${1}$${writer}").into_owned();
 

@@ -10,7 +10,9 @@
 //! `respond_by_event_number` chooses the webhook's status for each event, and `wait_for_row` waits until a query returns a
 //! row. The events go to the path `/events`, and commands print their key as `order/a`. The column `seq` numbers the rows
 //! from 1. `resend --incomplete` *repairs* the incomplete keys by sending their remaining events, and `resend --dismiss` only
-//! removes them from the list.
+//! removes them from the list. A `resend` command exits with 1 if it leaves a key incomplete.
+//!
+//! Events of keys other than `a` have numbers from `FIRST_OTHER_KEY_EVENT` (100) on.
 
 use serde_json::json;
 
@@ -22,6 +24,7 @@ impl Fixture {
     pub(super) async fn start_and_deliver(&self, count: u32) -> Relay {
         let relay = Relay::streaming(&self.outbox.settings).await;
         let database = &self.outbox.database;
+        // The relay's role, which has the database's name, needs this privilege for `pgoutbox clean`.
         database.sql().run(&format!("GRANT DELETE ON outbox TO {}", database.name())).await;
         self.insert_events(1..=count).await;
         self.wait_for_delivery(count).await;
@@ -87,6 +90,7 @@ async fn a_rejected_newest_event_is_reported_until_a_repair_or_a_live_event() {
     fixture.assert_exit_and_output(0, "status", "--incomplete`");
     fixture.assert_exit_and_output(1, "resend --incomplete", "could not be repaired");
     fixture.respond_by_event_number(|_| 204);
+    // The repair sends the two rejected events, 2 and 3.
     fixture.assert_exit_and_output(0, "resend --incomplete", "2 of 2 events");
     fixture.assert_key_ends_on(3);
 
@@ -155,6 +159,7 @@ async fn a_cancellation_lists_an_unreadable_table() {
 
     database.sql().run(&format!("GRANT SELECT ON outbox TO {}", database.name())).await;
     fixture.respond_by_event_number(|_| 204);
+    // The whole table is listed as incomplete. Resending one key does not remove that entry, but resending all rows does.
     fixture.assert_exit_and_output(0, "resend --key a", "");
     fixture.assert_exit_and_output(0, "resend --incomplete --dry-run", "any key");
     fixture.assert_exit_and_output(0, "resend --all", "");

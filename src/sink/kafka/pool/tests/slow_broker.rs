@@ -21,8 +21,9 @@ use crate::sink::kafka::pool::{Action, Observation, Pool};
 const TICK: Duration = Duration::from_millis(10);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 const MAX_POOL_SIZE: usize = 8;
-/// After a resize, a real pool accepts events only once the relay has read the sink's reports up to the one with the reset. This model resets
-/// its relay directly, so it passes 0 both as the number of reports that must be read and as the number that were.
+/// A real sink announces a reset to the relay in a numbered report, and its pool accepts no events until the relay has read that report.
+/// `Pool::open` takes the number of that report, and `Pool::admit` takes how many the relay has read. This model has no reports, so it
+/// passes 0 to both, and the pool accepts events at once.
 const NO_REPORTS: u64 = 0;
 
 /// The undelivered events of one partition. An event is represented by its commit time.
@@ -99,6 +100,7 @@ struct SlowBrokerModel {
 }
 
 impl SlowBrokerModel {
+    /// Creates a model with one producer. Each growth doubles the pool, so a pool that reaches its maximum has the `sizes` 2, 4 and 8.
     fn new(partitions: usize, write_millis: fn(u64) -> u64) -> Self {
         let now = Instant::now();
         Self {
@@ -230,14 +232,14 @@ fn p99_latency_is_under_three_seconds_after_two_minutes_of_growth() {
 /// The pool abandons a resize whose drain takes too long, and `step_pool` would panic on that action.
 #[test]
 fn a_drain_has_time_for_one_request_per_partition() {
-    // With five requests in flight and 500 ms per write, one producer needs about 26 s for 256 partitions.
+    // Draining the first producer takes about 26 s: 256 partitions need one request each, five at a time, at 500 ms per write.
     let mut model = SlowBrokerModel::new(256, |_| 500);
     model.run_seconds(120);
     assert_eq!(model.sizes, [2, 4, 8]);
 }
 
-/// The pool does not resize while the brokers seem to have stopped acknowledging. That takes 1 s without an acknowledgement on a fast
-/// cluster, and must take longer if the measured latency is higher.
+/// The pool does not resize while the brokers seem to have stopped acknowledging. On a fast cluster, it assumes such an outage after 1 s
+/// without an acknowledgement. Here every write takes 1.2 s, so the pool grows only if that limit rises with the measured latency.
 #[test]
 fn a_write_of_more_than_a_second_is_not_an_outage() {
     let mut model = SlowBrokerModel::new(48, |_| 1200);
