@@ -217,8 +217,8 @@ impl Tracker {
                 self.begin_check(now, effects);
             }
             Some(Closing::AwaitingStream { .. }) if self.report.blocked_since.is_some() => {
-                // The permit is holding the reader back, so the reader will not reach the end of the WAL. Setting `final_position` completes
-                // the stop, and zero means that there is no position to confirm.
+                // The permit is holding the reader back, so the reader will not reach the end of the WAL. Setting `final_position`
+                // completes the stop, and zero means that there is no position to confirm.
                 effects.final_position = Some(Lsn::ZERO);
             }
             None if self.wake_at(now).is_some_and(|at| at <= now) => self.begin_check(now, effects),

@@ -33,7 +33,7 @@ impl RepeatedKeys {
         }
     }
 
-    /// Records that `key` is repeated. With the sabotage `SuppressPerEvent`, nothing is recorded, so the key's later events stay suppressed.
+    /// Records that `key` is repeated. The sabotage `SuppressPerEvent` records nothing, so the key's later events stay suppressed.
     pub(super) fn insert(&mut self, key: Option<u64>) {
         if self.0.len() < MAX_KEYS
             && !sabotage::active(Fault::SuppressPerEvent)
