@@ -1,7 +1,8 @@
 //! Parses `sinks.NAME.rabbitmq`, the settings of a RabbitMQ sink. The credentials, the SASL mechanism and the heartbeat
 //! can also be a part of the URLs, but the sink's own keys take precedence.
 //!
-//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text.
+//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read` parses an optional key, and `read_or` also takes its
+//! default as YAML text. `require` parses a mandatory key, and `need` returns one unparsed.
 
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct RabbitMqConfig {
-    /// The servers of one cluster, which are tried in turn. There is at least one. The sink's `username` has already replaced the
-    /// one in each URL. So has its `password` if that is *fixed*, which means that it does not come from a file or a command.
+    /// The servers of one cluster, which are tried in turn. There is at least one. If the sink sets `username`, each URL here has that
+    /// username. The same goes for a *fixed* `password`, which is one that does not come from a file or a command.
     pub servers: Vec<AmqpUrl>,
     /// The source from which each connection gets its password. With `None`, it uses the one in the server's URL.
     pub password: Option<PasswordSource>,

@@ -1,5 +1,8 @@
 //! Simulates a schema registry with two versions of a JSON Schema. A relay process starts with the first, which accepts
 //! only strings. A refresh loads the second, which also accepts numbers.
+//!
+//! A *refresh* is the relay's request to the registry for new versions. `Subjects` is the production cache of the loaded versions. Here
+//! it has a single registry subject, named `payload`.
 
 use std::sync::Arc;
 
@@ -10,6 +13,7 @@ use pgoutbox::internals::schema::{
 use tokio::time::Instant;
 
 thread_local! {
+    /// The two versions, each built from its schema ID and the JSON types that it accepts.
     static VERSIONS: [SchemaVersion; 2] = [(1, r#""string""#), (2, r#"["string", "number"]"#)].map(|(id, types)| {
         let mut texts = SchemaTexts::default();
         texts.add("payload", &format!(r#"{{"type": {types}}}"#)).unwrap();
@@ -54,7 +58,7 @@ impl LoadedSchema {
             let added = VERSIONS.with(|versions| versions[subject.versions().len()..].to_vec());
             self.subjects.end_refresh(&subject, started_at, Ok(added));
         } else if subject.refresh_rank_if_due(self.loaded_at, now).is_some() {
-            // The rank only orders several subjects whose refresh is due, so its value does not matter here.
+            // `Some` means that a refresh is due. The rank in it is a priority among several subjects, and there is only one here.
             subject.begin_refresh(now);
             self.refreshing_since = Some(now);
         }

@@ -2,8 +2,8 @@
 //! shards), and combines the progress that they report. The running relays do the sending.
 //!
 //! Unless `--only` is given, a resend includes the *followers* of the selected events: the later events of their keys, so
-//! that each key ends on its newest event. A request's *extension* holds the options that earlier releases lack. A request
-//! is identified by `asked_at`, the time at which it was made.
+//! that each key ends on its newest event. A request's *extension* holds the options that earlier releases lack, such as `--only`.
+//! A request is identified by `asked_at`, the time at which it was made, and its `from` maps each topic to the cursor at which to start.
 
 use std::collections::BTreeMap;
 
@@ -175,6 +175,7 @@ impl ResendStore for GroupResends {
             // first row starts one minute early. Minutes count from 1970, and the range includes the current minute.
             let start_minute = earliest.map_or(0, |time| minute_of(time) - 1);
             let end_minute = minute_of(Timestamp::now()) + 1;
+            // Search all rows of all partitions, whichever shard reads them.
             let all_partitions = whole_partitions(0..outbox.config.partitions);
             let first =
                 first_minute_with_rows(outbox, name, all_partitions, start_minute..end_minute)
@@ -245,9 +246,11 @@ impl ResendStore for GroupResends {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
-        // A request with an extension is stored with an empty `from`, and its topics are stored with the extension instead. A relay
-        // of an earlier release therefore finds no topics, and ends the resend without sending anything or setting `is_extended`. A
-        // forced cancellation also empties `from`, so canceled requests are excluded.
+        // Detect a relay of an earlier release. It would ignore an extension and resend the wrong events, so a request with an extension
+        // hides its topics: they are stored in the extension, and `from` is left empty. Such a relay then ends the resend without sending
+        // anything. Unlike a current relay, it does not set `is_extended`, which confirms that the extension was read.
+        //
+        // A forced cancellation also empties `from`, so canceled requests are excluded.
         if request.from.is_empty()
             && !request.is_canceled
             && states.iter().any(|state| state.ended_at.is_some() && !state.is_extended)
@@ -258,6 +261,8 @@ impl ResendStore for GroupResends {
             .fix("upgrade all relays of the group, and request it again"));
         }
 
+        // `refused` describes the first few events that were not sent, `left_out` counts the keys that were omitted because they have
+        // parked events, and `waits` says why the resend is currently stalled.
         let progress_per_shard = states.into_iter().map(|state| ResendProgress {
             sent: state.sent,
             not_sent: state.not_sent,

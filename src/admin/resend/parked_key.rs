@@ -24,6 +24,7 @@ impl ParkedKeyOutcome {
         let Some(sink_name) = &queue.sink else { return Self::Omitted };
         // An event that was never rejected has only waited behind an earlier one.
         let Some(rejection) = &queue.refusal else { return Self::Awaited };
+        // The broker has rejected the event, as opposed to being unreachable or overloaded, so waiting would not help.
         if !rejection.failure.is_unavailability() {
             return Self::Omitted;
         }

@@ -8,7 +8,8 @@
 //! has a row filter for a table, however, the relay polls only the rows that match that filter.
 //!
 //! `Preflight` collects the results. Its `view` combines the stored state with the current tables and slot, and its
-//! `restrictions` repeat the findings that describe a deliberate row filter. In a fix, `INIT` is the command `pgoutbox init`.
+//! `restrictions` list the findings which say that a row filter deliberately leaves rows out. Its `decision` says how the relay will
+//! start, or why it cannot. In a fix, `INIT` is the command `pgoutbox init`.
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ pub async fn check(
     let Context { config, session, .. } = context;
     let source = &config.source;
     let name = config.source.slot.as_deref().unwrap_or_default();
+    // Polling needs the current format of the stored state, to which `init` migrates an older one.
     StateFormat::require_current(session, name).await?;
     let state_table_error = slot::check_state_tables(context).await?;
     let mut relays = Vec::new();
@@ -61,7 +63,8 @@ pub async fn check(
     }
 
     for table in catalog.tables.values() {
-        // The row filter in the stored state takes precedence over the publication's current one.
+        // `table.filter` is the publication's current row filter. The filter in the table's stored `entry` takes precedence, so that
+        // changing or dropping the publication does not silently change which rows are sent.
         let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
         let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
         for mut finding in check_table(context, router, table, filter, &relays).await? {
@@ -119,6 +122,7 @@ async fn check_table(
         Ok(status_column) => status_column,
         Err(failure) => return Ok(vec![Finding::from_failure(subject, &failure)]),
     };
+    // `may_select` says that the role can read every row: it has the SELECT privilege, and no row-level security applies to it.
     if !table.may_select() {
         if let Some(denied) = table::check_select_privilege(context, &table.config).await? {
             return Ok(vec![denied]);
@@ -178,6 +182,7 @@ pub fn check_sequence_order(table: &Table, events: &str) -> Option<Finding> {
 /// Reports that only the rows matching `filter` are read. That is a warning if the publication has lost the filter.
 fn row_filter_finding(table: &Table, filter: &str, publication: &str) -> Finding {
     let subject = table::subject(&table.config);
+    // `filter` is the filter that the relay applies, whereas `table.filter` is the one that the publication has now.
     if table.filter.is_some() {
         return Finding::ok(
             subject,

@@ -141,6 +141,7 @@ mod tests {
 
     #[test]
     fn a_keepalive_has_the_wal_end_and_the_reply_request() {
+        // After the type `k` come 8 bytes for the end of the WAL, 8 zero bytes for the send time, and the reply flag.
         let bytes = Bytes::from_static(b"k\0\0\0\x16\xB3\x74\xD8\x48\0\0\0\0\0\0\0\0\x01");
         let Ok(Frame::Keepalive { wal_end, reply_requested: true }) = Frame::parse_copy_data(bytes)
         else {

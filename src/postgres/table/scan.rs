@@ -4,7 +4,8 @@
 //! how long each *step* takes, from the first read of a range to the move to the next. A table rewrite moves rows between
 //! blocks, so it fails the scan.
 //!
-//! A *file* is the heap of a plain table, a partition or an inheritance child.
+//! A *file* is the heap of a plain table, a partition or an inheritance child. The submodule `files` describes each as a [`TableFile`],
+//! whose [`FileVersion`] changes with a rewrite. A [`Condition`] is a boolean SQL expression.
 
 mod files;
 
@@ -104,6 +105,7 @@ impl BlockScan {
         }
 
         let oids: Vec<_> = selected.iter().map(|(file, _)| file.oid).collect();
+        // The result has one constraint for each OID, or is `None` if the planner could not prune by constraints.
         let segments = match files::partition_constraints(session, table, &oids).await? {
             Some(constraints) => selected
                 .into_iter()

@@ -53,8 +53,9 @@ pub struct DeliveryQueue<E> {
     pauses: BTreeSet<(Instant, Lane)>,
     /// The IDs of the deliveries that may be sent, in the order in which to send them.
     ready: VecDeque<u64>,
-    /// `Pace::SlowStart` is normal operation for every sink, and means that `lane_limit` applies. With `Pace::OneByOne`, the
-    /// sink has temporarily restricted every lane to one event at a time, to find out which event the broker rejects.
+    /// Whether `lane_limit` applies. It does with `Pace::SlowStart`, which despite its name is the normal pace even for sinks that have a
+    /// fixed limit and no slow start. With `Pace::OneByOne`, the sink has temporarily restricted every lane to one event at a time, to
+    /// find out which event the broker rejects.
     pace: Pace,
     /// How many events of one lane the sink normally accepts at once.
     lane_limit: LaneLimit,
@@ -131,7 +132,8 @@ impl<E> DeliveryQueue<E> {
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
-    /// Groups the ready deliveries by lane, keeping each lane's order. The lanes that adaptive batching still delays go last.
+    /// Groups the ready deliveries by lane, keeping each lane's order. The lanes for which `is_delayed` is true go last. Those are the
+    /// Kafka partitions whose events are being held back briefly, to form a larger batch.
     pub fn group_ready_by_lane(&mut self, is_delayed: impl Fn(Lane) -> bool) {
         let mut ready = std::mem::take(&mut self.ready);
         let sort_key = |id: u64| {
@@ -233,6 +235,7 @@ impl<E> DeliveryQueue<E> {
         delivery.failed_attempts = delivery.failed_attempts.saturating_add(1);
         let lane = delivery.lane;
         let Some(state) = self.lanes.get_mut(&lane) else { return false };
+        // The lane stops counting the delivery as admitted, and inserts it among its waiting ones in the order of their IDs.
         state.requeue(id.0);
 
         if state.paused_until.is_none_or(|paused| paused < until) {

@@ -193,7 +193,8 @@ impl<E> PartitionPipelines<E> {
         self.lanes_with_held_events.remove(&lane);
     }
 
-    /// Decides whether a successful delivery report can be trusted. If not, the caller must replace the producers.
+    /// Decides whether a successful delivery report can be trusted. If not, the caller must replace the producers, which makes the relay
+    /// send all undelivered events again, in order.
     pub fn on_reported(&mut self, lane: Lane, id: DeliveryId, offset: i64) -> ReportVerdict {
         let partition = self.partitions.entry(lane).or_default();
         if partition.suggests_lost_batch(offset) {
@@ -234,6 +235,7 @@ impl<E> PartitionPipelines<E> {
     /// Whether a partition may have several batches in flight although its last delivered record is *stale*: older than half of the expiry, or
     /// than an hour. That happens in a long outage. The broker may soon forget the producer, so the caller must replace the producers.
     pub fn has_stale_batches(&self, now_ms: i64) -> bool {
+        // Tests inject the fault to disable rule 1, including this safeguard.
         if sabotage::active(Fault::PipelineOldRecords) {
             return false;
         }

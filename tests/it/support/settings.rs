@@ -120,7 +120,7 @@ impl Settings {
         Self { has_short_waits: true, ..self }
     }
 
-    /// Each Kafka sink resizes its producer pool every second, to 2, 4, 8 and 1 in turn.
+    /// Makes each Kafka sink change its number of producers every second, to 2, 4, 8 and 1 in turn.
     pub(crate) fn with_forced_resizes(mut self) -> Self {
         self.environment.push(("PGOUTBOX_RESIZE_MS", "1000".to_owned()));
         self

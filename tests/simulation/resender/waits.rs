@@ -3,6 +3,9 @@
 //! Before a query, the resend waits until the transactions that the slot has streamed are visible, or it would miss
 //! their rows. After listing keys or rows, it may wait until the table's existing rows (its *backlog*) are confirmed, or
 //! it would overtake them. The methods return whether the resender can continue, and an error if a check is violated.
+//!
+//! `resender.machine` is the production state machine, which requests each query as a *step*. `world` holds the simulated database and
+//! clock.
 
 use std::time::Duration;
 
@@ -46,9 +49,9 @@ impl Session<'_, '_> {
     /// Starts a wait, which ends immediately if its condition already holds.
     pub(super) fn begin_wait(&mut self, awaited: Awaited) -> Checked<bool> {
         if let Awaited::Visibility { xids, .. } = &awaited {
-            // The model gives backfilled rows a transaction ID of another server, as after a restore, which never becomes visible.
-            // A real relay that polls such rows would wait forever. The simulation would not hang, because the end of its backfill
-            // starts a new session, so it has to detect this wait explicitly.
+            // The model gives backfilled rows `FOREIGN_XID`, a transaction ID of another server, as after a restore. That transaction
+            // never becomes visible, so a real polling relay that waited for it would hang. In the simulation, the new session after
+            // the backfill would end the wait and hide that bug, so the wait itself counts as a violation.
             let is_endless = xids.contains(&FOREIGN_XID);
             // `Drain` is the kind of violation in which the relay never finishes its work.
             ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
@@ -83,7 +86,7 @@ impl Session<'_, '_> {
         Ok(true)
     }
 
-    /// Passes the result of a query to the resender, after the table's backlog if `awaits_backlog`.
+    /// Passes the result of a query to the resender. If `awaits_backlog` is set, it first waits until the table's backlog is confirmed.
     pub(super) fn finish_listing(
         &mut self,
         result: Listing,

@@ -1,5 +1,5 @@
 //! Explains, for `pgoutbox check`, why tomorrow's partition is missing: PostgreSQL cannot create it while the default
-//! partition has rows of that day.
+//! partition has rows of that day. This concerns an outbox table that has one partition per day, which pgoutbox creates in advance.
 
 use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::preflight::Context;

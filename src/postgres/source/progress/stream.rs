@@ -9,10 +9,13 @@
 //! | Held, watched | A held table's rows wait for a backfill. A watched table is pinned, but keeps streaming |
 //! | Idle position | The position of a keepalive that arrived between transactions |
 //! | Overlap | The events that a backfill has settled, and that the slot may stream again |
-//! | Rewind | Sending a streamed row that its table's backfill has already passed, which takes the row's key back to an old event |
-//! | Stage | The stored record of a rewind, which says whether the backfill must be repeated. It is stored before the row is sent |
+//! | Rewind | Sending a streamed row after a backfill has sent newer rows of its key, which leaves the key on an old event |
+//! | Stage | The stored record of a rewind: either the slot will also stream the key's newer rows, or the backfill must be repeated |
 //! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
 //! | Digest | A hash of an event, by which a streamed row is matched with one that was read from the table |
+//! | Block | A part of a large transaction, which pgoutput protocol 2 sends before the commit. The submodule `streamed` handles blocks |
+//!
+//! A row that causes a rewind waits at the gate until its stage is stored, so that the rewind is still known after a crash.
 
 mod streamed;
 
@@ -72,7 +75,8 @@ impl StreamState {
     }
 
     pub fn set_permit(&mut self, permit: Arc<Permit>) {
-        // Copy the overlap only when it first appears, because the reader removes the events that it has matched.
+        // Copy the overlap only from the first permit that has one. The reader removes each event from its copy once the slot has
+        // streamed it, and copying again would bring those events back.
         if let (None, Some(overlap)) = (&self.permit.overlap, &permit.overlap) {
             self.overlap.clone_from(overlap);
         }
@@ -108,6 +112,7 @@ impl StreamState {
     /// Handles a Begin message. Returns `false` if a drain has reached its end, so that nothing further may be read.
     pub fn admit_transaction(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
         let is_drained = self.permit.drain_end.is_some_and(|end| commit_lsn >= end);
+        // Everything before this transaction has been read, so its position can be confirmed like an idle one. The reader stays blocked.
         if is_drained {
             self.note_idle(commit_lsn);
             self.report.blocked_since = Some(now());
@@ -126,7 +131,7 @@ impl StreamState {
 
     /// Handles a Relation message. PostgreSQL repeats it when the table or its publication has changed, so a check is needed.
     pub fn on_relation(&mut self, relation: u32) {
-        // A session without stored state cannot backfill, so its rows never wait at the gate.
+        // A session without stored state cannot backfill, so its rows never wait at the gate. The sabotage lets rows pass unchecked.
         if self.permit.has_state && !sabotage::active(Fault::SkipGate) {
             self.unchecked.insert(relation);
         }
@@ -135,7 +140,8 @@ impl StreamState {
 
     /// Whether the relation's next row must pass [`StreamState::admit`].
     pub fn is_gated(&self, relation: u32, event: &OutboxEvent, transaction: &Transaction) -> bool {
-        // A table whose backfill must be repeated becomes held without a new Relation message.
+        // `unchecked` does not cover all held tables: one whose backfill must be repeated becomes held without a new Relation message.
+        // `pending_rewind` is a rewind that the reader has asked the tracker to store, and `admit` must run again to clear that request.
         self.unchecked.contains(&relation)
             || self.permit.held.contains(&relation)
             || self.report.pending_rewind.is_some()
@@ -153,9 +159,12 @@ impl StreamState {
         let backfill = self.permit.closed_gaps.get(&relation)?;
         // The stream has 32-bit transaction IDs, which the snapshot of the last check extends to 64 bits.
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
+        // `next_stage` is `None` if the transaction is newer than the backfill, or if the stored stage already accounts for this rewind.
         let stage = backfill.next_stage(snapshot.widen_xid(transaction.xid))?;
-        // An event that is found in the overlap is normally suppressed. That is not certain if the backfill is *nested*, which means
-        // that it began before the slot had passed an earlier backfill: the keys that were rewound then are no longer suppressed.
+        // A rewind needs a row that may be sent: its table is not held, and it precedes the end of the overlap, but the core will not drop
+        // it as a duplicate. The core normally drops the events that the overlap contains. Once a key has been rewound, however, it sends
+        // all of that key's events, so that the newest comes last. Such keys may already exist if the backfill is *nested*, which means
+        // that it began during the overlap of an earlier backfill.
         let may_be_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
             && (backfill.is_nested || !self.overlap.contains(event));
@@ -214,6 +223,7 @@ impl StreamState {
         if self.permit.watched.contains(&relation) {
             self.report.watched_digests.push(digest(&event));
         }
+        // Within the overlap, the change also tells the core whether a backfill has already settled this event.
         self.overlap.classify(event, commit_lsn)
     }
 
@@ -242,6 +252,8 @@ impl StreamState {
             return self.flushed;
         }
 
+        // Up to `permit.stored`, the position in the stored state, a position is reported as it is. A later one is either tagged or, if
+        // the result is `None`, not allowed yet.
         let allowed =
             self.permit.slot_position(confirmed.min(self.report.received), lacks_receipts);
         if allowed.is_none() {
@@ -296,8 +308,9 @@ mod tests {
         let stream = &mut stream();
         stream.on_keepalive(Lsn::new(50), IN_TRANSACTION);
 
-        // The barrier is the position of the tracker's last write of pins. Before it, nothing beyond the stored position is
-        // reported, so 40 becomes 32. From the barrier on, such a position is tagged instead, so 48 becomes 47.
+        // The barrier is the WAL position at which the tracker last stored which tables are pinned. 24 precedes the stored position, and
+        // is reported unchanged. 40 lies between that position and the barrier, and is capped at 32. 48 has reached the barrier, and is
+        // reported as a tagged position, which is one byte short.
         permit(stream).barrier = Lsn::new(48);
         permit(stream).stored = Lsn::new(32);
         assert_eq!([24, 40, 48].map(|at| flush(stream, at)), [24, 32, 47]);

@@ -71,6 +71,7 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
+        // `on_lookup` records the time of this lookup, and returns how long the topic has had its current gate.
         let since_gate_change = topic.state.tracker.on_lookup(now);
         let may_be_propagating = since_gate_change < PROPAGATION_TIME;
         // Ignore the answer if the gate changed or the topic was retired during the lookup. For example, metadata from before a rejected write
@@ -97,6 +98,7 @@ impl TopicMonitor {
                 self.health.request_replacement(Replacement::Planned);
             }
             (Gate::Open, Lookup::Refused(code)) => {
+                // The topic no longer accepts events. The replacement returns those that are still in flight to the relay.
                 self.close(topic, *code, now);
                 self.health.request_replacement(Replacement::Planned);
             }
@@ -107,7 +109,8 @@ impl TopicMonitor {
                 self.block(Some(topic.name), failure, Until::Cleared);
             }
             (_, Lookup::CreationFailed(failure)) => {
-                // A transient failure may only mean that the controller is changing. A `Fixable` one needs an operator.
+                // A `Fixable` failure needs an operator, and is reported at once. Any other may only mean that Kafka's controller is
+                // changing, so it is reported only if it outlasts `PROPAGATION_TIME`.
                 if failure.class() == FailureClass::Fixable || !may_be_propagating {
                     self.block(Some(topic.name), failure.clone(), Until::Cleared);
                 }
@@ -117,6 +120,7 @@ impl TopicMonitor {
 
     /// Closes and blocks the topic because of the error `code`. It accepts no events until a lookup opens it again.
     pub fn close(&mut self, topic: &mut LockedTopic<'_>, code: Code, now: Instant) {
+        // This is the total number of the topic's events that have been acknowledged so far.
         let acked = topic.state.acked();
         topic.state.tracker.close(code, acked, now);
 
@@ -191,9 +195,11 @@ impl TopicMonitor {
             to: count,
         });
 
-        // A new count moves keys to other partitions. An active topic may have events in flight, so it keeps its count until the relay's next
-        // session. A retired topic has none, and can switch now. `awaits_lookup` means that the gate is `Unknown` or `Stale`, which for a
-        // topic whose count was already known indicates a retirement.
+        // A new count moves keys to other partitions. An active topic may have events in flight, so it keeps its count until the relay's
+        // next session. A retired topic has none, and can switch now.
+        //
+        // `awaits_lookup` means that the gate is `Unknown` or `Stale`, so the topic is either new or returning from retirement. It cannot
+        // be new here, because it already had a partition count.
         let was_retired = topic.state.awaits_lookup();
         if was_retired {
             topic.state.adopt_count_within_session();

@@ -1,7 +1,9 @@
 //! Tests `verify` on different kinds of outbox tables: with quoted names, polled, and without a transaction ID column.
 //!
-//! The helper `verify` returns whether the command succeeded, and its JSON report. `record_all_rows_as_processed` edits a
-//! stopped relay's stored progress, which the open transactions of other tests could otherwise hold back.
+//! The helper `verify` returns whether the command succeeded, and its JSON report. The command expects only processed rows in Kafka,
+//! and the open transactions of other tests on the shared server can keep a relay from recording its rows as processed. So the tests
+//! stop the relay, and advance its stored progress themselves with `record_all_rows_as_processed`.
+//!
 //! `nonzero_counts` lists a report's deviations and legitimate absences, each with its count. A record is `unknown` if it has no row.
 //!
 //! `database.insert` takes an aggregate type, an aggregate ID and an event number. Strings such as `a21v` only become part of the names of
@@ -88,6 +90,7 @@ async fn quoted_tables_are_compared(server: Server) {
     let settings = Settings::new(&database, &topics)
         .with("source.postgres.tables", tables)
         .with("routes.0.topic", topics.name("all"))
+        // Remove the default header `id`, so that `verify` must find each event's ID under another name.
         .with("routes.0.headers", json!({"id": null, "Event Id": "${id}"}));
     Relay::init(&settings, &database.admin_url());
 
