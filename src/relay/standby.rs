@@ -53,6 +53,7 @@ impl Readiness {
                     self.last_test = Some(result);
                     test.set(test_brokers(config, RETEST_INTERVAL));
                 }
+                // The backend has closed its channel and no test is due, so there is nothing more to publish.
                 else => return std::future::pending().await,
             }
 

@@ -27,11 +27,11 @@ pub enum Fault {
     Transaction { session: SqlSession, events: Vec<usize>, commits: bool },
     /// An SQL session holds an exclusive lock on an outbox table.
     TableLock { session: SqlSession, table: usize },
-    /// The payload column has another name, so relays cannot read the table.
+    /// The payload column is renamed to `migrating`, so relays cannot read the table.
     RenamedColumn { table: usize },
-    /// The process with this number is suspended.
+    /// An instance of the relay is suspended with SIGSTOP. `process` is its number among all processes that the walk has started.
     Frozen { relay: usize, process: usize },
-    /// The relay's missing instances are not restarted.
+    /// The relay's stopped instances stay down. Without this fault, the walk restarts them.
     Down { relay: usize },
     /// The link forwards data slowly or not at all.
     Stalled { link: usize },

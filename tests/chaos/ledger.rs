@@ -84,8 +84,11 @@ pub struct Obligation {
     pub resends: usize,
 }
 
-/// The way in which a relay may depart from streaming a source's events from its slot, until the next settle point. It decides which
-/// exemptions those events get in [`Event::grant_exemptions`]. Each variant also allows the exemptions of the variants before it.
+/// How far a fault or a command has weakened the guarantees for the events of one [`Source`], until the next settle point.
+///
+/// Normally, the slot streams every event in commit order. A relay that must read the table instead cannot find events without a row,
+/// and can order rows only by their sequence. [`Event::grant_exemptions`] allows for that. Each variant also allows the exemptions of
+/// the variants before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exposure {
     /// Rows may be read from the table, but the slot still receives every event.
@@ -96,8 +99,10 @@ pub enum Exposure {
     ChildGap,
 }
 
-/// Returns the `max_event_size` of a generation, which starts at 10 KiB and grows by 1 KiB. The limit must be above 8 KiB, because
-/// the relay keeps a column value up to that size even in an oversized row, and could then still deliver the event.
+/// Returns the `max_event_size` of a generation, which starts at 10 KiB and grows by 1 KiB.
+///
+/// The limit must be above 8 KiB. From an oversized row, the relay discards only the values that are larger than 8 KiB. With a lower
+/// limit, it could keep the payload, and deliver an event that the walk expects to be undeliverable.
 pub fn max_event_bytes(generation: usize) -> usize {
     (10 + generation) * 1024
 }

@@ -3,6 +3,20 @@
 //!
 //! Tests share the servers of `dev/services`. A *private* server is started for a test that must configure or stop it.
 //! A *soak run* is a longer run of the suite, with larger workloads.
+//!
+//! These exports have names that need an explanation:
+//!
+//! | Export | Meaning |
+//! |---|---|
+//! | `Server`, `RabbitVersion` | The choice between the oldest and the newest supported PostgreSQL or RabbitMQ |
+//! | `Cluster`, `Sql` | A running PostgreSQL server, and an administrator's connection to it |
+//! | `Pool`, `Lent` | Private servers that tests reuse, and one that a test has borrowed |
+//! | `Reader`, `Record` | A consumer of a test's Kafka topics, and a record that it has read |
+//! | `Rabbit`, `EXCHANGE` | A test's RabbitMQ virtual host, which `management` sets up through the HTTP API, and its exchange |
+//! | `Refusal`, `code_spans` | The error and fix of a relay that refuses to start, and the parts of a fix between backticks |
+//! | `TokenServer`, `TokenCheck` | An OAuth token endpoint, and how a Kafka broker validates its tokens |
+//! | `USER`, `PASSWORD` | The credentials of a private Alertmanager |
+//! | `small_unless_soak` | Chooses between a workload's normal size and its size in a soak run |
 
 mod versions;
 mod wait;

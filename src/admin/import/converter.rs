@@ -3,7 +3,9 @@
 //! A *part* of a record is `key`, `value` or `header`, and each has its own converter. The *envelope* is the object that
 //! the EventRouter wraps around the payload to add further columns. Encodings that pgoutbox cannot reproduce are
 //! recorded as differences for the import's summary.
-//! The router's *placements* list those further columns, each with its target: the envelope, a header or the partition.
+//!
+//! The *router* is that EventRouter, Debezium's outbox transform.
+//! Its *placements* list those further columns, each with its target: the envelope, a header or the partition.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -65,7 +67,8 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
         return encoding_of(connector, part, converter_option(connector, part));
     };
     match encoding_of(connector, part, delegate.clone()) {
-        // A binary converter with such a delegate usually means that the application has serialized the payload.
+        // A binary converter with such a delegate usually means that the application has serialized the payload into a `bytea`, which
+        // never reaches the delegate. pgoutbox's string converter also sends a `bytea` unchanged.
         Encoding::Avro(_) | Encoding::Unsupported(_) if part == "value" => {
             connector.record_encoding_assumption(format!(
                 "Assumed a `bytea` payload, which bypasses the delegate converter. To confirm that, pass `--set {delegate}=`. \
@@ -83,6 +86,7 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
     let converter_options = connector.read_with_prefix(&format!("{option}."));
     let is_utf8 = |setting: &Setting| setting.value.replace('-', "").eq_ignore_ascii_case("utf8");
     for (name, setting) in &converter_options {
+        // An option such as `converter.encoding` names a character set. Avro's encoding options choose a wire format instead.
         let selects_charset = name.ends_with("encoding") && !name.contains("avro");
         if selects_charset && !is_utf8(setting) {
             connector.record_difference(
@@ -235,6 +239,8 @@ fn add_value_settings(
 
     if is_expanded {
         converters.set("expand_payload", "true");
+        // Debezium drops the members that are `null` or `[]` if their `behavior` is `ignore`, the default. For a connector that reads
+        // logical messages, the import always keeps them, and reports that as a difference below.
         for (option, key) in [("null", "keep_nulls"), ("empty.array", "keep_empty_arrays")] {
             let behavior = router.get(&format!("table.json.payload.{option}.behavior"));
             let keeps = behavior
@@ -259,7 +265,8 @@ fn add_value_settings(
 
     if is_enveloped && converter == Converter::JsonWithSchema {
         let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
-        // The environment variable `TOPIC_PREFIX` replaces a prefix with a `${…}` reference that pgoutbox cannot resolve.
+        // The prefix may contain a Kafka Connect reference, `${…}`, which is translated to pgoutbox's syntax. If that is impossible, the
+        // generated configuration takes the prefix from the environment variable `TOPIC_PREFIX`.
         let prefix = reference::translate_for_template(
             prefix.map_or("", |it| it.value.trim()),
             "TOPIC_PREFIX",

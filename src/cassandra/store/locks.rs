@@ -30,7 +30,8 @@ const MAX_OWN_EXPIRY_TIMES: usize = 16;
 pub struct LockTable {
     client: Client,
     config: CassandraConfig,
-    /// Converts between a stored UUID and the [`Offset`] that sorts as it does in the outbox table, in either direction.
+    /// How the outbox table sorts its time UUIDs. `order.convert` turns a stored UUID into an [`Offset`] that compares in that order.
+    /// Applying it again restores the stored form, so it serves both reads and writes.
     order: OffsetOrder,
     pub name: TableName,
     /// The CQL condition for one row: group, topic and partition.

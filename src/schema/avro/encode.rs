@@ -69,13 +69,14 @@ impl<'s> Encoder<'s> {
             AvroType::Union(branches) => {
                 let choice = self.choose_branch(branches, json)?;
                 // If the payload names the branch, as in `{"bytes": "09"}`, then `choice.json` is only the inner value, and so is
-                // shorter than `json`. In that notation, a string for a decimal could mean either its digits or its raw bytes, so
-                // it is rejected if both readings are possible.
+                // shorter than `json`. Such a payload may follow Avro's JSON encoding, which writes a decimal as a string of raw bytes.
+                // `"09"` could then be the number 9 or the bytes 0x30 0x39, so a decimal is rejected if both readings are possible.
                 let is_named_branch = choice.json.len() < json.len();
                 if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.type_index]
                 {
                     scalar.reject_if_ambiguous(choice.json)?;
                 }
+                // Avro writes the index of the branch before the value, in the same encoding as a count.
                 write_count(choice.position, out);
                 self.write(choice.type_index, choice.json, out)
             }

@@ -2,6 +2,8 @@
 //!
 //! This file has the shared fixture, and tests that a healthy setup has only `ok` findings. The submodules introduce a
 //! problem, expect `check` to report it, and where possible apply the printed fix and expect the finding to disappear.
+//! Among them, `created_objects` checks what `init` and `run` create, `managed` the fixes for cloud services and cluster managers,
+//! `origin` the filter on replication origins, and `unread_tables` the outbox tables that a configuration omits.
 //!
 //! The relay's role has the name of the test's database. Its Kafka sink is named `events`, and its RabbitMQ sink `tasks`. The helpers
 //! `init` and `check` run those commands. The string `doctor` only becomes part of the unique names of databases and topics.
@@ -99,6 +101,7 @@ async fn wait_for_warning(settings: &Settings, words: &[&str]) -> String {
 
 /// Repeats `check` until it reports no warning or error.
 async fn wait_for_clean_check(settings: &Settings) {
+    // The text describes the wait if it times out. "Without a word" means without a warning or an error.
     wait_until("a check without a word", async || {
         let problems = warnings_and_errors(&check(settings).await);
         if !problems.is_empty() {
@@ -141,6 +144,7 @@ async fn a_healthy_kafka_setup_has_no_warnings(server: Server) {
 }
 
 async fn a_healthy_rabbitmq_setup_has_no_warnings(version: RabbitVersion) {
+    // The oldest RabbitMQ is paired with the oldest PostgreSQL, and the newest with the newest.
     let healthy = HealthySetup::new(version.postgres()).await;
     let rabbit = Rabbit::create(version, "doctor");
     // This declares `EXCHANGE` and binds queues to it, including the queue `order` for the aggregate type of the setup's event.

@@ -24,6 +24,7 @@ const CHOICES: &[Choice] = &[
     (10, 0.7, |it| Action::Insert(it.connection(), it.table(), it.key(), it.kind())),
     // This writes so many unrelated rows that pgoutput streams the transaction before its commit.
     (5, 0.4, |it| Action::Bulk(it.connection())),
+    // Another client advances the slot while the reader reconnects.
     (1, 0.1, |_| Action::MoveSlotAtReconnect),
     (8, 1.0, |it| Action::Commit(it.connection())),
     // This writes the commit record, but leaves the transaction invisible until `Commit`.
@@ -44,6 +45,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.15, |it| Action::Rewrite(it.table())),
     // The crash sets the slot back by this many confirmations.
     (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),
+    // The first switches to or from an older release that stores no receipts. The second fails the next write of receipts.
     (1, 0.15, |_| Action::ToggleReceipts),
     (1, 0.15, |_| Action::FailReceipts),
     // The values are the number of WAL records that the standby lacks, and whether it has the slot.
@@ -51,7 +53,8 @@ const CHOICES: &[Choice] = &[
     (1, 0.05, |_| Action::Restore),
     (1, 0.15, |_| Action::ReplaceSlot),
     (1, 0.15, |_| Action::InvalidateSlot),
-    // These two change the configuration. The first removes or adds the table `Legacy`, and the second adopts a renamed table's name.
+    // These two change the configuration. The first removes or adds `Legacy`, a table that lacks the columns for an automatic backfill.
+    // The second configures a renamed table under its new name.
     (1, 0.25, |_| Action::ToggleLegacy),
     (2, 0.5, |_| Action::FollowRename),
     (1, 0.15, |_| Action::SwitchToPolling),
@@ -62,17 +65,21 @@ const CHOICES: &[Choice] = &[
     // The guard runs a single query, or a whole round of them (`Check`). A survey measures the unprocessed rows of a pinned table.
     (12, 0.7, |_| Action::Query(Execution::Complete)),
     (2, 0.3, |_| Action::Query(Execution::Failed)),
+    // The query takes effect, but its result is lost.
     (4, 0.5, |_| Action::Query(Execution::Uncertain)),
     (8, 0.9, |_| Action::Check),
+    // The round stops before it writes the stored state, so that other actions can come in between.
     (6, 0.5, |_| Action::CheckUntilWrite),
     (6, 0.9, |_| Action::Survey),
     (6, 1.0, |_| Action::RunSink),
     (4, 1.0, |_| Action::RunStore),
+    // The standby server catches up, and the store tells the core that its writes are durable.
     (3, 0.5, |_| Action::ReportDurable),
     // This lets every component do its pending work.
     (5, 0.7, |_| Action::Run),
     // The clock advances by this many milliseconds.
     (12, 1.0, |it| Action::Wait(pick(&mut it.rng, &[10, 300, 300, 1100, 2500, 6000, 11_000]))),
+    // The flag sets whether the broker accepts the rows of the kind `Poison`, which it rejects at first.
     (2, 0.5, |it| Action::AcceptPoison(it.rng.random())),
     (1, 0.3, |_| Action::LoseSource),
     (1, 0.3, |_| Action::Stop),
@@ -81,7 +88,8 @@ const CHOICES: &[Choice] = &[
 
 pub fn history(seed: u64) -> Vec<Action> {
     let mut rng = SmallRng::seed_from_u64(seed);
-    // Each unusual kind of row comes with the probability that a history has it.
+    // Each unusual kind of row comes with the probability that a history has it. The broker rejects a `Poison` row, the publication's row
+    // filter excludes a `Filtered` one, and `WithoutXid` has NULL in its transaction ID column.
     let kinds = [(0.35, RowKind::Poison), (0.3, RowKind::Filtered), (0.2, RowKind::WithoutXid)];
     // `random_weight` returns 0 for an action that this history does not enable, and otherwise a random multiple of its weight.
     let weights = CHOICES
@@ -92,6 +100,7 @@ pub fn history(seed: u64) -> Vec<Action> {
     let mut generator = Generator {
         tables: (0..rng.random_range(1..=3)).map(|_| pick(&mut rng, &TableId::ALL)).collect(),
         key_count: rng.random_range(1..=3),
+        // An ordinary event is twice as likely as each unusual kind.
         kinds: [random_subset(&mut rng, &kinds), vec![RowKind::Event; 2]].concat(),
         rng,
     };
@@ -127,6 +136,8 @@ impl Generator {
         // The first `Check` detects the gap, and the two `Survey` steps measure it. The second `Check` collects the result, and asks for
         // a new session, which backfills. The waits, in milliseconds, let each check become due, and finally let the session end.
         let survey = [Read(50), Wait(300), Check, Survey, Survey, Wait(2500), Check, Wait(10)];
+        // The slot misses the rows that are written while the table is out of the publication. In the last three actions, the backfill
+        // reads one page, the broker acknowledges it, and the backfill stores its cursor.
         [
             &[Unpublish(table)],
             &*missed,

@@ -32,9 +32,10 @@ impl Client {
             in_flight.age += duration;
         }
 
+        // `unacknowledged` classifies the failure as a missing answer, after which the broker may or may not have the message.
         let failure = self.with_sink_scope(Failure::transient("no response").unacknowledged());
         if self.broker == Broker::Kafka {
-            // The model of Kafka's record batches has a clock of its own.
+            // The simulated Kafka client groups messages into record batches, and times those separately. Advance that time too.
             self.age_batches(duration);
             let stalled =
                 self.in_flight.iter().filter(|it| self.has_hung_for(it, KAFKA_STALL_TIMEOUT));

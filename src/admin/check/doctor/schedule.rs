@@ -21,8 +21,8 @@ pub(super) async fn check(
         let status = table.status(session).await?;
         // The error is the cause of a failure, together with its fix if one is known.
         let error = status.error();
-        // Even without an error, rows can be late. The relay also moves no rows while a logical replication subscription
-        // writes the table.
+        // Even without an error, there are two things to warn about: rows are overdue, or the table is the target of a logical
+        // replication subscription, in which case the relay moves none of its rows.
         let delay = status.overdue_message().or_else(|| status.subscription_notice());
         findings.push(match (error, delay) {
             (Some((cause, Some(fix))), _) => Finding::warning(SUBJECT, cause).fix(fix),
@@ -74,6 +74,7 @@ async fn check_owner_and_sequence(
     let owner = table.wrong_owner(session).await?.map(|failure| {
         Finding::warning(SUBJECT, failure.to_string()).fix(failure.known_fix().unwrap_or_default())
     });
+    // `sequence_repair` changes nothing. If the sequence is behind, it returns the SQL that would advance it.
     let sequence = table.sequence_repair(session).await?.map(|repair| {
         let cause = format!(
             "the sequence of `schedule_id` is behind the rows of `{}`, so scheduling will fail with a duplicate key",

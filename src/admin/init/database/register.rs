@@ -6,7 +6,8 @@
 //! the state raises its *epoch*, which fences any running session.
 //!
 //! The state's *checkpoint* says whether the relay reads its slot or its tables, and how far it has come. `options.is_manual` is true
-//! for `pgoutbox init`, and false for an unattended `run --init`.
+//! for `pgoutbox init`, and false for an unattended `run --init`. `options.backfill` is `Some(true)` for `--existing send`, `Some(false)`
+//! for `--existing skip`, and `None` without that option. The `observer` shows messages to the operator.
 
 use std::sync::Arc;
 
@@ -113,6 +114,7 @@ impl Init<'_> {
         state.remember_configured_tables(source);
         let relay_exists = true;
         existing.add_to_state(&mut state, relay_exists);
+        // From now on, the audit expects receipts for the new rows of the added tables.
         state.set_missing_receipt_horizons(current_receipt_horizon(session).await?, &catalog);
         transaction.commit(&state).await?;
 
@@ -130,7 +132,8 @@ impl Init<'_> {
         let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
-            // `unconfigured` has the registered tables that are no longer configured. The list is empty if the table was dropped.
+            // `unconfigured` has the registered tables that are no longer configured. `count_in` takes a list of tables, which here
+            // has this one table, or none if it was dropped.
             let table = Vec::from_iter(catalog.unconfigured.get(oid).cloned());
             let unprocessed =
                 UnprocessedRows::count_in(session, &config.source, state, table).await;
@@ -250,10 +253,11 @@ impl Init<'_> {
         // Creating the state has raised the epoch to 1, and each session raises it further.
         let has_relay_started = stored.row.epoch > 1;
         if existing.should_backfill || has_relay_started {
-            // The rows that precede the slot will be read from the tables.
+            // Rows from before the slot may still have to be sent. `attach_slot` switches to the slot, and pins every table so that
+            // a backfill reads those rows.
             state.attach_slot(position);
         } else {
-            // Starting directly at the slot skips the existing rows.
+            // Starting directly at the slot skips the existing rows, so the audit must expect receipts only for later ones.
             state.checkpoint.source = Source::Slot;
             state.checkpoint.position = position;
             self.reset_receipt_horizon(&mut state, &catalog).await?;
@@ -293,6 +297,7 @@ impl Init<'_> {
     ) -> Result<(), Failure> {
         let mut transaction = StateTransaction::begin(self.context.session, name).await?;
         self.write_state(&mut transaction, name, existing, start).await?;
+        // `write_state` has already saved the state, so only the COMMIT remains.
         transaction.commit_without_saving().await?;
 
         if matches!(start, StartingPoint::AdoptedSlot(_)) && !existing.should_backfill {
@@ -331,7 +336,8 @@ impl Init<'_> {
             StartingPoint::Tables | StartingPoint::NewSlot(_) => Deployment::of(config),
         });
 
-        // The initial progress covers the skipped rows. With a backfill, it covers none.
+        // `cutoff` is the progress under which exactly the existing rows count as processed, which skips them. For a backfill, the
+        // relay starts with empty progress instead.
         let initial_progress =
             if existing.should_backfill { Progress::default() } else { existing.cutoff.clone() };
         match start {
@@ -382,6 +388,7 @@ impl Init<'_> {
                     if existing.is_decided_by_status_column(table.oid) {
                         state.edit_entry(table.oid, |entry| {
                             entry.mark = Some(status_column);
+                            // The status column shows which rows are unsent, so the table needs no backfill.
                             entry.pin = None;
                         });
                     }

@@ -105,6 +105,8 @@ impl RowMarker {
             if self.record_leftovers(session, &catalog, &relays).await? {
                 relays = StoredState::all(session).await?;
             }
+            // `mark` is the setting that configures a status column. `lacks_leftovers` means that the state does not record the table's
+            // leftovers yet, in which case its rows must not be marked.
             for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
                 if let Some(state) = self.own_state(&relays).filter(|it| !it.lacks_leftovers(table))
                 {
@@ -152,6 +154,7 @@ impl RowMarker {
         let record = |state: &mut State| {
             for (table, leftovers) in found {
                 state.edit_entry(table.oid, |entry| {
+                    // An earlier record is useless if the table has lost the column by which that record identifies its rows.
                     entry.leftovers.retain(|earlier| earlier.applies_to(table));
                     leftovers.add_to(&mut entry.leftovers);
                 });

@@ -35,10 +35,11 @@ pub(super) fn to_held_event(
     state: ParkedState,
 ) -> HeldEvent {
     let Unsettled { place, event, share: reservation, refusal: earlier, .. } = event;
-    // A dead letter keeps its earlier record, because only that identifies it as a dead letter.
+    // Without a new `rejection`, the event's earlier rejection record is normally discarded. A dead letter must keep that record,
+    // because its field `letter` is all that identifies the event as a dead letter.
     let dead_letter_record = earlier.filter(|record| record.letter.is_some()).map(|boxed| *boxed);
     let rejection = rejection.or(dead_letter_record);
-    // The wait counts from the first failure, so that retries do not postpone parking.
+    // A held event is parked once it has waited long enough. The wait counts from the first failure, so that retries do not restart it.
     let age =
         rejection.as_ref().map(|record| time_since(cx, record.first_failed_at)).unwrap_or_default();
     HeldEvent {
@@ -110,8 +111,8 @@ pub(super) fn to_parked_event(
     }
 }
 
-/// Carries an event's in-doubt status over to its current place. A row can get a new place when the source reads it
-/// again. A skip looks up by place which of its events are in doubt, and would otherwise miss this one.
+/// If the event is in doubt, records its current place as in doubt too. `parked skip` warns about the events in doubt, and looks them
+/// up by place. Polling and backfills give a row a new place whenever they read it again, so the command could otherwise miss it.
 pub(super) fn update_in_doubt_place(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
         sink.in_doubt.add_place_if_in_doubt(&held.event, &held.id, held.place);
@@ -168,11 +169,14 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
         None => (waiting_behind_failure(), cx.now.wall),
     };
     let cause = Cause { sink, destination, failure, event_id: id, since, age };
+    // `first` is the place of the queue's first event. It identifies the queue if there is no ordering key.
     StoredQueue { id: QueueId::new(sink, key, first), first, event_count: events as u32, cause }
 }
 
-/// The key under which unreadable logical messages with this event's prefix wait, or `None` if the event is a table row.
-/// The real key of such a message is unknown, so every later message with its prefix must wait for it.
+/// Returns the ordering key that stands for all logical messages with this event's prefix, or `None` if the event is a table row.
+///
+/// A logical message, which an application writes with `pg_logical_emit_message`, has its real key in its content. If that content is
+/// unreadable, the message could belong to any key. It therefore waits under the prefix's key, and blocks all later messages there.
 pub(in crate::relay::core) fn message_prefix_key(event: &RoutedEvent) -> Option<u64> {
     let shape = &event.event.shape;
     // A logical message has no schema, and has its prefix in place of a table name. Hashing it without any key values

@@ -19,8 +19,8 @@ use crate::relay::core::queues::{Cause, SCHEMA_REFRESH};
 use crate::relay::parked::Refusal;
 use crate::routing::{SCHEMA_CODES, Undeliverable};
 
-/// Waiting events are retried when a refresh ends, and also at this interval. A key is passed over while the store is reading
-/// or writing its events, so a single attempt could leave it waiting.
+/// Waiting events are retried when a refresh ends, and also at this interval. A retry skips any key whose events the store is reading
+/// or writing at that moment, and without the periodic retry such a key would keep waiting.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests a refresh of the event's schemas, unless they were already refreshed after the relay read the event. `read_at`
@@ -33,10 +33,10 @@ pub(super) fn request_refresh(
     read_at: Instant,
     earlier: Option<&Refusal>,
 ) -> Option<Cause> {
-    // The router sets `provisional` only if newer schemas could make the event deliverable.
+    // The router calls its rejection `provisional` if newer schemas could make the event deliverable. Any other rejection is final.
     let provisional_verdict = event.provisional.as_ref()?;
     let must_wait = provisional_verdict.request_refresh(read_at);
-    // An event that was rejected with the same error before has already had its refresh.
+    // An event that was rejected with the same error before has already had its refresh. The sabotage makes no event wait for one.
     let error_code = event.code;
     let has_waited =
         earlier.is_some_and(|rejection| rejection.failure.error_code() == Some(error_code));
@@ -56,7 +56,7 @@ pub(super) fn request_refresh(
         .fix("no action is needed: the relay decides once the registry answers"),
         event_id: event.id.clone(),
         since: cx.now.wall,
-        // The event has not failed an attempt, so its key gets no backoff of its own.
+        // `age` is how long the event has been failing, which determines its key's backoff. This event has not been sent at all.
         age: None,
     })
 }
@@ -84,7 +84,8 @@ impl Parker {
 
         if updates.has_finished_refresh || now >= self.schemas_retried_at + RETRY_INTERVAL {
             self.schemas_retried_at = now;
-            // Each released event is routed again, and starts another wait if its own refresh has not finished yet.
+            // `end_schema_waits` unblocks the waiting keys, and returns each of their events with the ID of its retry. The event is
+            // routed again, and starts another wait if its own refresh has not finished yet.
             for (retry, event) in self.queues.end_schema_waits() {
                 self.retry_held(cx, retry, event);
             }

@@ -2,7 +2,8 @@
 //!
 //! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
 //! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
-//! that can cause it, and its effect. Its `latent` causes are normal conditions that are blamed if there is no problem.
+//! that can cause it, and its effect. Its `latent` causes are conditions that are also common on a healthy system, such as an open
+//! transaction. The alert names them only if none of the listed problems is present.
 //!
 //! `readings.monitor` is the monitor's latest report. `readings.sample()` is the same report, but `None` before the first
 //! one and while the monitor fails. A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
@@ -13,7 +14,8 @@
 //!
 //! - `measured_value` leaves the value unchanged, and `one_if` converts a condition to 1 or 0.
 //! - `no_symptom` is for an alert that its cause describes fully. `explain_delay` adds the oldest unsettled event to a headline.
-//! - `Relation::new` takes the possible causes and the effect.
+//! - `Relation::new` takes the possible causes and the effect. `DELAY`, `WAL_GROWTH` and `SLOT_LOSS` are the relations that all alerts
+//!   about late events, accumulating WAL and an endangered slot share.
 //! - `stream_name` names the slot for a message.
 
 use super::relation::{LatentCauses, Relation};
@@ -94,6 +96,8 @@ pub(super) const SLOT_UNLIMITED_WAL_BYTES: MetricDefinition = MetricDefinition {
     relation: Relation::WAL_GROWTH,
 };
 
+/// Measures how much more WAL can be written before the slot may be lost. Its rules fire on low values, so they get infinity, which
+/// resolves the alert, if there is no limit or no slot left to lose.
 pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.sampled_slot()?.safe_wal_size? as f64),
     value_for_rules: |readings, value| {
@@ -112,6 +116,7 @@ pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     relation: Relation::SLOT_LOSS,
 };
 
+/// Forecasts when `safe_wal_size` reaches zero. If the slot is already missing or lost, infinity resolves the alert.
 pub(super) const SLOT_SECONDS_TO_EXHAUSTION: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.seconds_to_exhaustion,
     value_for_rules: |readings, value| {
@@ -137,6 +142,7 @@ pub(super) const SLOT_SECONDS_TO_FULL_DISK: MetricDefinition = MetricDefinition 
         let headline = format!("the server's WAL volume will be full in {formatted_value}");
         Some(explain_retained_wal(readings, headline, Some(remedy)))
     },
+    // `WalHolders` also considers another slot or the WAL archiver as the cause.
     relation: Relation { latent: LatentCauses::WalHolders, ..Relation::WAL_GROWTH },
 };
 
@@ -160,6 +166,7 @@ pub(super) const SLOT_WAL_STATUS: MetricDefinition = MetricDefinition {
         // The metric is the index of the status, from `reserved` to `lost`.
         WAL_STATUSES.iter().position(|name| *name == status).map(|index| index as f64)
     },
+    // A lost slot keeps its value here, because `lost` is a status that must raise this alert. Only a missing slot counts as 0.
     value_for_rules: |readings, value| match readings.sampled_slot() {
         Some(_) => value,
         None => zero_without_slot(readings, value),
@@ -281,6 +288,7 @@ fn infinite_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
 
 fn is_slot_missing_or_lost(readings: &Readings) -> bool {
     let Some(sample) = readings.sample() else { return false };
+    // `relay.slot` says that the relay uses a slot, and `sample.slot` is what the monitor has found on the server.
     readings.relay.slot.is_some() && sample.slot.as_ref().is_none_or(SlotStatistics::is_lost)
 }
 

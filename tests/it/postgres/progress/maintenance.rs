@@ -1,7 +1,8 @@
 //! Tests that routine maintenance needs no operator and causes no redelivery, but that a restore is still detected.
 //!
-//! Updates and table rewrites give rows a new `xmin`. Processed rows whose `xid` is NULL or from another server stay
-//! processed because of the stored *baseline*, which records their last order value and creation time.
+//! If a row's `xid` is NULL or from another server, the relay judges by its `xmin` whether it is processed. An update or a table rewrite
+//! changes `xmin`, and would make such a row look new. The stored *baseline* prevents that: it records the last order value and creation
+//! time of the processed rows, and the rows up to there stay processed.
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
@@ -108,6 +109,7 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
         .assert_error(exit_code, &["a copy of the database"]);
 }
 
+/// The publication covers all tables, so the slot also streams the copy of event 1 in `scratch`. The relay must not deliver that copy.
 async fn a_scratch_copy_is_ignored(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(PUBLISH_ALL_TABLES).await;
     fixture.admin_command(&["init"]);
@@ -119,6 +121,7 @@ async fn a_scratch_copy_is_ignored(fixture: Fixture) -> ScenarioResult {
     expect_equal(&delivered_numbers(&relay), &[1, 2])
 }
 
+/// The slot has event 1 under the name of a table that no longer exists and is not configured. The relay must not silently skip it.
 async fn a_dropped_child_table_halts_with_a_fix_that_works(mut fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(PUBLISH_ALL_TABLES).await;
     fixture.admin_command(&["init"]);

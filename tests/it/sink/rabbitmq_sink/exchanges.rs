@@ -53,7 +53,8 @@ async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersio
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
     driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
-    // The channel closes once, unless the broker is slow to report which exchange is missing.
+    // The channel normally closes once, but a few more times if the broker is slow to report which exchange is missing. The limit of 10
+    // allows for that, and is far below one close for each of the 200 events.
     let resets = driver.resets;
     assert!(resets < 10, "200 events have closed the channel {resets} times");
     assert!(
@@ -202,7 +203,7 @@ fn exchange_for(number: u64) -> &'static str {
     if number % 10 == 3 { "invoices" } else { EXCHANGE }
 }
 
-/// Builds an event whose ID, ordering key and body are its number.
+/// Builds an event with the routing key `order`, whose ID, ordering key and body are its number.
 fn event_to(exchange: &str, number: u64) -> RoutedEvent {
     let text = number.to_string();
     event(exchange, "order", &text, Some(number), text.clone().into_bytes())
