@@ -9,6 +9,9 @@
 //! | [`sinks`]: brokers, topics, bindings and queues, routes | | ✓ |
 //!
 //! A check that depends on a failed one is skipped, so that each cause is reported once.
+//!
+//! The module `rows` reads a sample of the outbox rows, a `RowSample`, against which the routes are checked. The modules `kafka` and
+//! `rabbitmq` each check one sink, which `checked_sink` describes to them, and `schemas` checks the routes' payload schemas.
 
 mod doctor;
 mod key_order;
@@ -103,8 +106,8 @@ async fn check_shard(
     let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified_server_warning(settings));
-    // Report the shards of the relay's set, its `members`, that are not running, and a `reshard` that has not finished. An
-    // advice is a problem with its fix.
+    // `members` lists the shards of the relay's set. Report those that are not running, and a `reshard` that has not finished. Each
+    // `advice` describes one such problem and its fix.
     let set_status = members.status().unwrap_or_default();
     for advice in
         set_status.inactive_shards_advice().into_iter().chain(set_status.unfinished_reshard())
@@ -121,7 +124,7 @@ async fn check_shard(
                 findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await);
             }
             SourceMode::Table => {
-                // Check that the notifications of an insert trigger reach the poller.
+                // `Table` is the polling mode. If a trigger notifies the poller of inserts, check that its notifications arrive.
                 findings.extend(polling::check_wakeup_trigger(&context).await);
                 findings.extend(doctor::check_polling_mode(&context).await);
             }

@@ -5,6 +5,9 @@
 //!
 //! A row is *unaccounted* if it is processed and needs a receipt, but has none. A *receipt source* is a table's OID
 //! and name, under which its receipts are stored. A table that was renamed or recreated can have several.
+//!
+//! The submodule `rows` finds the outbox rows, and `record` reads a delivered event back from Kafka. `answer` defines the result,
+//! [`TracedEvent`], whose methods `unaccounted`, `excluded`, `unsettled`, `exempt` and `unknown` each describe the event as being in that state.
 
 mod answer;
 mod rows;
@@ -93,6 +96,7 @@ where
     }
 
     let mut audit = None;
+    // Without a role name, the privileges of the connected role are checked.
     let current_role = None;
     if ReceiptAccess::read(&session, current_role).await?.may_read() {
         let findings = AuditStore { session: &session, relay };
@@ -188,6 +192,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         let answers = found.into_iter().map(|(row, in_memory, parked)| {
             let receipt =
                 if needs_receipt_lookup(row, &parked) { receipts.next().flatten() } else { None };
+            // The parked event is outdated if the receipt records a delivery after it was parked or skipped.
             let current_parked = match (parked, &receipt) {
                 (Some(parked), Some(receipt)) if parked.is_superseded_by(receipt) => None,
                 (parked, _) => parked,
@@ -218,7 +223,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
 
         let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
-        // `may_be_in` compares the tables, allowing for a rename or a restore since the audit.
+        // Find the audit's finding for this row. The `key` identifies a row by its ID and creation time. `may_be_in` compares the tables,
+        // allowing for a rename or a restore since the audit.
         let audit_finding = audit_findings.find(|finding| {
             finding.key.matches(row.receipt_query().key)
                 && finding.may_be_in(&row.table, &row.state)
@@ -233,11 +239,13 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             // A row filter excludes the row from this relay.
             None if !row.is_event => event.excluded(),
             None if !row.is_processed => {
+                // If the table is pinned, the row may be waiting for a backfill, and the pin says why.
                 let gap_reason = row.state.pin_of(row.table.oid).map(|pin| &*pin.reason);
                 event.unsettled(in_memory, gap_reason)
             }
             // The receipt is missing, but the audit has no finding for the row yet.
             None if needs_receipt => event.unaccounted(None),
+            // A row after the horizon would normally need a receipt, so an exemption must cover this one.
             None if row.is_after_receipt_horizon && !row.needs_receipt => event.exempt(),
             None => {
                 let receipt_horizon = row.state.receipt_horizon(row.table.oid, &row.table);
@@ -380,6 +388,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                 {
                     continue;
                 }
+                // If the event waits behind others of its key, this is the first of them.
                 let blocking_event =
                     parked::blocking_event(&self.session, slot, parked_event.place()).await?;
                 events.insert(

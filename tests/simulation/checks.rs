@@ -10,6 +10,8 @@
 //! Each event has a [`Kind`], which decides how it is treated. The broker rejects `Poison`, the sink's client `Unsendable`, and the
 //! router `Oversized`. `Unmatched` has no route, `Filtered` is dropped by its route, and `Evolved` needs a newer schema version.
 //! `Setting::Refused` is the routes' policy for rejected events.
+//!
+//! `trace` only notes a step for debugging. `coverage.exempt` counts a case in which a check is waived.
 
 use std::fmt;
 use std::ops::Range;
@@ -116,9 +118,9 @@ pub struct EventFacts {
     pub is_retracted: bool,
     /// It was in flight in a relay that was superseded, so it may reach the broker after events that the successor has sent.
     pub may_be_late: bool,
-    /// The WAL position after the write that stored it, while the row exists.
+    /// The WAL position after the write that put the event into the store of parked events. It is `None` while the event is not stored there.
     pub stored_at: Option<Position>,
-    /// The store has had it at some time.
+    /// The event is in the store of parked events, or was there earlier.
     pub was_stored: bool,
 }
 
@@ -183,6 +185,7 @@ impl World<'_> {
 
     /// Records what a simulated sink has done, and checks each message that a broker has stored.
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
+        // Remember rejections and nacks, because they justify a resend that later lists a key as incomplete.
         self.observe_resend_failure(&observation);
         match observation {
             Observation::Reached(situation) => self.coverage.record(situation),
@@ -218,7 +221,8 @@ impl World<'_> {
             Observation::Written(message) => {
                 self.trace(&message);
                 self.check_message(&message)?;
-                // The webhook discards an event that the same resend has already delivered.
+                // Check the order of a resent message. Brokers keep every message, but the simulated HTTP receiver deduplicates: it does not
+                // keep an event that the same resend has already delivered.
                 let is_kept = self.check_and_deduplicate(&message)?;
                 if is_kept {
                     self.messages.push(message);
@@ -263,6 +267,7 @@ impl World<'_> {
         let barrier = self.wal.barrier().unwrap_or_default();
         for (event, facts) in self.wal.events.iter().zip(&mut self.facts) {
             let parked_state = self.store.rows.get(&event.place).map(|row| row.state);
+            // The event may be delivered again once it is no longer stored as skipped, for example after an operator's retry.
             if parked_state != Some(ParkedState::Skipped) {
                 facts.is_retracted = false;
             }
@@ -319,7 +324,8 @@ impl World<'_> {
                 self.check_order(message)?;
             }
             if message.is_superseded {
-                // Its relay could not know what the successor would skip or send, or which partitions it would use.
+                // The message was in flight when another relay took over. Its sender could not know what the successor would skip or
+                // send, or which partitions the successor would use, so the two checks below are waived.
                 self.coverage.exempt(Exemption::InFlightAtTakeover, 1);
             } else {
                 self.check_new_partition(message)?;
@@ -408,8 +414,8 @@ impl World<'_> {
     /// Checks that a resent event does not arrive before an earlier one of its key that the relay has yet to process.
     fn check_backlog(&self, message: &Message) -> Checked {
         let id = message.event;
-        // This applies only to rows that existed when the latest resend was requested, and only if that resend waits for the
-        // table's backlog.
+        // A resend normally starts only once the rows that existed at its request are confirmed, which is what ensures this order.
+        // The check therefore covers only those rows of the latest resend, and not the setting `ResendDuringBacklog`, which omits the wait.
         if message.key == NO_KEY
             || !self.precedes_its_resend(message)
             || self.has_setting(Setting::ResendDuringBacklog)

@@ -26,6 +26,7 @@ impl ReshardPlan<'_> {
         if let Some(obstacle) = source.sharding_conflict() {
             return Err(Failure::configuration(obstacle));
         }
+        // Every old shard must have stored state. `own_shard` identifies the shard that a source configuration is for.
         for source in &old_shards {
             if self.stored_shards.get(source.sharding.own_shard).is_none() {
                 return Err(shards::missing_state_failure(source));
@@ -88,6 +89,7 @@ impl ReshardPlan<'_> {
             }
         }
 
+        // Another relay may read the same publication only if the operator has allowed that with `--share-publication`.
         let slot = new.slot.as_deref().unwrap_or_default();
         if new.mode == SourceMode::Wal
             && !self.options.share_publication
@@ -104,8 +106,8 @@ impl ReshardPlan<'_> {
     /// Fails if a slot that does not belong to this relay has the name of a new shard.
     async fn validate_slots(&self) -> Result<(), Failure> {
         let target_count = self.options.target_count;
-        // If the previous reshard started from `target_count` shards (`replaced.of`), their slots may still exist under the names that
-        // are needed now. They are no conflict, because the command drops them first.
+        // `replaced` describes the set that the previous reshard has replaced, and `of` is its number of shards. If that equals
+        // `target_count`, its leftover slots have the names that are needed now. They are no conflict, because the command drops them first.
         if let Some(replaced) = self.stored_shards.replaced()
             && replaced.of == target_count
             && replaced.has_slots

@@ -233,6 +233,7 @@ fn server_gauges(monitor: &SlotReport) -> Gauges {
 
 /// Builds the gauges of gaps and backfills. They have no label per table, since there may be thousands of tables.
 fn gap_gauges(monitor: &SlotReport) -> Gauges {
+    // `RankedGaps` is used here only to add up the rows of all gaps.
     let gaps = RankedGaps::all(&monitor.gaps);
     let has_sample = monitor.lag.looked_at.is_some();
     let if_sampled = |value: Option<u64>| if has_sample { to_f64(value) } else { None };

@@ -137,6 +137,7 @@ fn a_json_line_has_every_field_in_the_documented_order() {
 fn a_terminal_summary_is_truncated_and_escapes_control_characters() {
     let shown = |event, terminal_width| summary_line(&event, terminal_width);
     let wide_terminal = 200;
+    // The columns are the commit time, the event type (blank here), the aggregate and the payload.
     let whole = shown(event(JSONB, Some(br#"{"total": 1}"#)), wide_terminal);
     assert_eq!(whole, "03:04:05.000                     order/42           {\"total\": 1}\n");
     // The payload starts after 52 columns, so a width of 58 leaves room for five of its characters and the ellipsis.

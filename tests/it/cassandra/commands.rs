@@ -1,6 +1,7 @@
 //! Tests what an operator sees with a Cassandra source: errors for wrong settings, monitoring, and the example configuration.
 //!
 //! `Fixture::new` creates the tables and runs `init`. `settings_with_source_option` changes one key under `source.cassandra`.
+//! `assert_fails_with` runs a `pgoutbox` command, expects it to fail with all the given words, and returns its output.
 //! `OutboxRow::aged` takes an event number, a key number and an age in seconds.
 //! The node is in the data center `dc1`, and the rows' buckets are minutes in UTC, such as `2026-01-02T03:04`.
 
@@ -20,6 +21,7 @@ async fn a_wrong_setting_gets_one_error_with_a_fix() {
     run_successfully(&fixture.settings, "check");
 
     let closed_address = json!(format!("127.0.0.1:{}", free_port()));
+    // Each case is a setting, a wrong value for it, and the words that the error and its fix must contain.
     for (key, value, words) in [
         ("contact_points", closed_address, ["connecting to Cassandra", "nodetool status"]),
         ("datacenter", json!("eu"), ["no data center `eu`", "`dc1`"]),
@@ -74,7 +76,8 @@ fn postgresql_only_commands_fail_with_one_line() {
 #[tokio::test(flavor = "multi_thread")]
 async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
     let fixture = Fixture::new().await;
-    // No route matches payload version 2, so this event is parked.
+    // The row is 30 minutes old, so the relay reads it despite the delay. No route matches its payload version 2, so it is parked and
+    // the alert `PgoutboxParked` fires.
     fixture.keyspace.insert(OutboxRow { version: 2, ..OutboxRow::aged(1, 0, 1800) }).await;
     let settings = fixture
         .settings_with_source_option("delay", "20m")

@@ -2,6 +2,17 @@
 //!
 //! The module `live` runs the released binaries (`make test-upgrade`). The module `stored` needs neither those binaries nor
 //! git history. It starts from the schema and state that each release wrote, which `dev/test-upgrade record` saves in `tests/upgrade`.
+//!
+//! The other modules support those two:
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `release` | Describes each release and its features |
+//! | `unfinished_work` | Makes a release leave an incomplete key and a parked dead letter, and checks that the upgrade finishes both |
+//! | `deployment` | Provides the environment in which a released binary and the current one run in turn |
+//! | `fixture` | Saves the schema and state of a stopped release as SQL, and loads them into another server |
+//! | `scenario` | Writes numbered events for the live tests, and checks for missing, reordered and duplicate deliveries |
+//! | `record` | Runs each released binary to produce the files in `tests/upgrade` |
 
 mod release;
 mod unfinished_work;

@@ -5,6 +5,10 @@
 //!
 //! The `World` is the whole simulation. Its `facts` are indexed by row ID, and `last_records` has the row that was delivered
 //! last for each table and key. A `Filtered` row is excluded by the publication's row filter, and is never delivered.
+//!
+//! A table's *order column* is the serial column by which a backfill sorts, and one simulated table has none. A row `is_streamed` if the
+//! publication included it when it was inserted. `server.rows` describes every row ever written, whereas `server.data` is the database's
+//! current content, including the IDs of the deleted rows.
 
 use pgoutbox::internals::parked::{ParkedEvent, ParkedState};
 
@@ -16,6 +20,8 @@ use crate::coverage::situations;
 
 // The generated histories must reach each of these situations, which become the enum `Reached`.
 situations! {
+    // Each comment describes the names on the line below it, in order.
+    //
     // A backfill read rows, resumed from a stored cursor, or parked events.
     Backfilled, BackfillResumed, BackfillParked,
     // A parked event was removed because a backfill reads its row, or the slot repeated a backfilled event.
@@ -32,7 +38,7 @@ situations! {
     Fenced, UncertainWrite, LaggingFailover,
     // A stream resumed from a position in memory, or stored its final checkpoint, or a survey waited for writers.
     Resumed, CleanStop, BlockedSurvey,
-    // Receipts could not be written, or a session lost its source before they were.
+    // Receipts could not be written, or a session lost its source and left its unwritten receipts to the next session.
     DiscardedReceipts, CarriedReceipts,
     // The reader discarded a large transaction without events, fell back to pgoutput protocol 1, or returned to 2.
     DiscardedLarge, FellBack, ReturnedToProtocol2,
@@ -147,13 +153,13 @@ impl World<'_> {
         for table in TableId::ALL {
             let progress = server.data.state.progress(table.oid());
             let left = server.visible(table).find(|row| !server.is_processed(&progress, *row));
+            // The violation `Drain` means that the relay has not finished its work, although all faults have ended.
             ensure!(Drain, left.is_none(), "row {left:?} stays unpublished");
         }
         self.check_last_records()
     }
 
-    /// Checks that each key's last delivery, counting duplicates, is its newest event.
-    /// A receiver that deduplicates sees only the first
+    /// Checks that each key's last delivery, counting duplicates, is its newest event. A receiver that deduplicates sees only the first
     /// deliveries, whose order [`Self::observe_delivery`] checks.
     fn check_last_records(&self) -> Checked {
         let rows = &self.server.rows;
@@ -164,6 +170,7 @@ impl World<'_> {
             // A failover may have lost the commit of a row that was already delivered.
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|(id, _)| *id == last);
+            // With an order column, the relay can repeat a key's newer rows after a row that arrived out of order, so no row is excused.
             let is_ordered = |id: RowId| table.has_order_column() || !self.facts[id].is_unordered;
             // If the slot delivers an old row after newer ones were backfilled, the relay stores that it must repeat the backfill.
             // A failover can lose that write. The newer rows that only a backfill can deliver are then not expected again.

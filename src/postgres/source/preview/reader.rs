@@ -28,7 +28,7 @@ use crate::primitives::window::{Window, WindowReservation};
 use crate::relay::source::{Batch, Change, Health};
 use crate::routing::Router;
 
-/// The pause after a round is this many times as long as its queries on the tables took.
+/// The pause after a round is this many times as long as its queries on the tables took, so they run for a twelfth of the time.
 const PAUSE_PER_QUERY_TIME: u32 = 11;
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
@@ -40,8 +40,10 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Reads the three fields of [`Transactions`], in order.
 ///
-/// The signature includes the replay position for the sake of a standby server. Its snapshots do not list the running transactions, and
-/// so need not change when one ends. `age` counts from a transaction ID to the next unassigned one, so `xmax + age(xmax)` is that next ID.
+/// The first column must change whenever a transaction ends. A standby server's snapshot does not list the running transactions, and so
+/// may stay the same, which is why the replay position is appended.
+///
+/// `age` counts from a transaction ID to the next unassigned one, so `xmax + age(xmax)` is that next ID.
 const TRANSACTIONS_SQL: &str = "\
 SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
        pg_snapshot_xmin(snapshot)::text::bigint,
@@ -118,6 +120,7 @@ impl PreviewReader {
             sleep(MIN_PAUSE.max(query_time * PAUSE_PER_QUERY_TIME)).await;
 
             match self.round().await {
+                // `stall` tells the relay's status why the source currently cannot read.
                 Ok(()) => self.output.health.lock().stall = None,
                 Err(failure) if failure.class() == FailureClass::Transient => {
                     let previous = self.output.health.lock().stall.replace(failure.clone());
@@ -147,6 +150,7 @@ impl WatchedTables {
         output: &mut Output,
     ) -> Result<(), Failure> {
         let transactions = Transactions::read(session).await?;
+        // If no transaction has ended since the last complete round, there can be no new rows.
         if self.caught_up_at.as_ref() == Some(&transactions.signature) {
             return Ok(());
         }
@@ -174,6 +178,7 @@ impl WatchedTables {
                 page = table.fetch_page(session, &mut listing, limits).await?;
                 self.query_time += began.elapsed();
             }
+            // An incomplete listing has left some new rows for the next round.
             if listing.is_complete() {
                 table.complete_round(transactions.oldest_running_xid);
             } else {
@@ -277,6 +282,7 @@ async fn backlog_conditions(
             };
             let catalog = Catalog::read(session, source, stored.table_oids()).await?;
             let state = stored.effective_state(&catalog, Some(source));
+            // A table has an `entry` in the state only if that relay reads it.
             for table in tables.iter().filter(|table| state.entry(table.oid).is_some()) {
                 conditions.insert(table.oid, state.pending_sql(table).to_string());
             }
@@ -305,7 +311,7 @@ impl Output {
         Self { batches, window, health, last_page: Lsn::new(1) }
     }
 
-    /// Shows the relay that reading works, which clears the failure of an earlier preview.
+    /// Sends a batch without events. It tells the relay that reading works, so that the relay stops reporting an earlier session's failure.
     fn report_start(&self) {
         let changes = vec![Change::Progress(Position::from(self.last_page))];
         // The channel is still empty, so this fails only if the relay is stopping.
@@ -323,6 +329,7 @@ impl Output {
         };
 
         self.last_page = self.last_page.plus(1);
+        // Convert the rows to the changes of a batch, with the page's number in place of a commit LSN. `end` is the position after them.
         let (mut changes, end) =
             changes_of_page(rows, Place { commit_lsn: self.last_page, ordinal: 0 });
         // A row's creation time stands in for its commit time. A `timestamp` column without a time zone is read as UTC, so a local time

@@ -29,7 +29,8 @@ const BLOCKED_THRESHOLD: Duration = Duration::from_secs(2);
 pub enum SurveyGoal {
     /// Measure the target of a backfill.
     Target,
-    /// List the hashes (*digests*) of the unprocessed rows after step 1, for a table that cannot be backfilled automatically.
+    /// List the hashes (*digests*) of the unprocessed rows after step 1, for a table that cannot be backfilled automatically. Comparing
+    /// them with the rows that the slot streams shows whether the slot has really missed any.
     Inventory,
 }
 
@@ -126,9 +127,11 @@ impl SurveyRequest {
 
     /// Whether the backfill may also send the processed rows that follow an unprocessed row of the same key.
     ///
-    /// An update gives an old row a new `xmin`, which can make it look unprocessed. If that row were sent alone, as it is under the
-    /// sabotage, consumers would receive an old event last. Finding the later rows needs an order column that follows the order of
-    /// the inserts. A table with a status column is not affected, because `xmin` does not decide what is processed there.
+    /// An update gives an old row a new `xmin`, which can make it look unprocessed. If that row were sent alone, consumers would
+    /// receive an old event last. The sabotage `BackfillRowAlone` causes exactly that.
+    ///
+    /// Finding the later rows needs an order column that follows the order of the inserts, and `unordered_sequence` is set if its sequence
+    /// does not ensure that. A table with a status column needs no repeats, because `xmin` does not decide what is processed there.
     pub fn may_repeat_keys(&self) -> bool {
         !self.uses_status_column
             && self.table.order_column.is_some()
@@ -203,6 +206,7 @@ impl Survey {
 }
 
 impl Writers {
+    /// Selects those of the `current` writers that write to `table`, or to one of its partitions or inheritance children.
     fn of(table: &Table, current: &[Writer]) -> Self {
         Self(
             current

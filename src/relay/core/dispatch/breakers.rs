@@ -8,8 +8,8 @@
 //!    └───── success ──────┴──────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Only a key's first failure counts against its destination, and only a destination's first failure counts against the
-//! sink, so one bad key or destination cannot stop the others.
+//! A destination's breaker counts the distinct keys that fail, and the sink's breaker counts the distinct destinations. Repeated failures
+//! of one bad key or destination therefore cannot open a breaker that would stop the others.
 //!
 //! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking) regularly removes the
 //! queued events whose breaker is open, and retries them later. Any event that is sent meanwhile serves as a test: if it
@@ -121,6 +121,7 @@ impl Breakers {
             }
             let has_long_retry_after =
                 failure.retry_after().is_some_and(|delay| delay > LONG_RETRY_AFTER);
+            // A long `Retry-After` counts as enough failures to open the breaker on its own.
             let weight = if has_long_retry_after { FAILURE_THRESHOLD } else { 1 };
             if let Some(breaker) = self.destinations.get_mut(&*name) {
                 breaker.count_failure(failure, weight, now);
@@ -153,7 +154,8 @@ impl Breakers {
         }
 
         let opens_at = if failure.kind() == FailureKind::TimedOut {
-            // The request has already waited for its timeout, so `OPEN_AFTER` counts from the last acknowledgement.
+            // The time for which the request hung was already time without a success. `OPEN_AFTER` therefore counts from the sink's last
+            // acknowledgement, and not from now.
             self.acknowledged_at.map_or(now, |at| at + OPEN_AFTER)
         } else {
             now + OPEN_AFTER
@@ -220,6 +222,7 @@ impl Breakers {
                 if generation_age < 2 * FORGET_AFTER { recent } else { HashSet::default() };
             self.rotated_at = Some(now);
         }
+        // A destination is not retried during a `Retry-After`, so its failure ages only from the end of that pause.
         self.destinations.retain(|_, breaker| {
             now < breaker.paused_until.unwrap_or(breaker.last_failed_at) + FORGET_AFTER
         });

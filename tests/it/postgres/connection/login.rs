@@ -4,7 +4,8 @@
 //! `connect_both` and `connection_failures` each try an SQL session and a replication connection, in that order.
 //!
 //! Both use the default application name `pgoutbox tests`. The first argument of a query only describes it in errors.
-//! `Relay::start_with` takes extra arguments and then environment variables.
+//! `Relay::start_with` takes extra arguments and then environment variables. The string that `Database::create` takes is only a label in
+//! the database's name. A relay whose login fails at the start exits with code 1.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

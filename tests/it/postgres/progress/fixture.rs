@@ -35,7 +35,7 @@ pub(super) async fn run(
     fault: Option<&'static str>,
     scenario: impl AsyncFn(Fixture) -> ScenarioResult,
 ) {
-    // `versions_of` spreads the tests over the oldest and the newest version. A soak run uses both for each test.
+    // `versions_of` uses the name to assign each test to either the oldest or the newest version. The extended (soak) suite uses both.
     for server in versions_of(name, Server::BOTH) {
         let mut fixture = Fixture::new(server).await;
         fixture.settings.sabotage = fault;

@@ -77,11 +77,19 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Creates the partitioned outbox and the topic for its events. `a19` is only a label in the names of the database and the topic.
     async fn new(server: Server) -> Self {
         let database = Database::create(server, /* name hint */ "a19").await;
         database.sql().run(CREATE_OUTBOX_SQL).await;
         let topics = Topics::new(&kafka_brokers(), /* name hint */ "a19");
-        topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+        topics
+            .create(
+                "order",
+                /* partitions */ 1,
+                /* replicas */ 1,
+                /* topic settings */ &[],
+            )
+            .await;
         let settings =
             Settings::new(&database, &topics).with("source.postgres.wal_sender_timeout", "2s");
         Self { settings, topics, database }

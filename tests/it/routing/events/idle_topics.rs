@@ -23,7 +23,10 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     let partitions = 1;
     let replicas = 1;
     for number in 1..=TOPIC_COUNT {
-        fixture.topics.create(&format!("t{number}"), partitions, replicas, &[]).await;
+        fixture
+            .topics
+            .create(&format!("t{number}"), partitions, replicas, /* topic settings */ &[])
+            .await;
     }
     // Deliver the payload 0 to every topic, and wait for those records.
     fixture.insert_and_read(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;

@@ -68,7 +68,8 @@ impl StreamState {
             Verdict::Reread(reason) => self.fall_back(reason),
             Verdict::AwaitCheck => {
                 self.report.blocked_since = Some(blocked_since);
-                // A commit usually becomes visible quickly. If it does not, check less often.
+                // A commit usually becomes visible within the short `VISIBILITY_TIMEOUT`, so ask for immediate checks until then.
+                // Afterwards, routine checks continue until the much longer `COMMIT_VISIBILITY_TIMEOUT` ends the wait.
                 self.request_check(if now < blocked_since + VISIBILITY_TIMEOUT {
                     Urgency::Immediate
                 } else {
@@ -122,6 +123,7 @@ impl StreamState {
     /// Decides about a message that has been waiting since `blocked_since`.
     fn verdict_for(&self, message: Streamed, blocked_since: Instant) -> Verdict {
         let (xid, is_commit) = match message {
+            // `Content` is a row, logical message, Relation or Type within a block, so the transaction may have events.
             Streamed::Content if sabotage::active(Fault::DiscardStreamedRows) => {
                 return Verdict::Discard;
             }
@@ -138,13 +140,15 @@ impl StreamState {
 
         // `stable` describes the period in which the checks have found no change of the catalog. The transactions with IDs from
         // `stable.first_xid` on began within that period. `stable.can_hide_changes` is set if an outbox table or partition could
-        // still have been created and dropped unnoticed between two checks.
+        // still have been created and dropped unnoticed between two checks. `catalog_check` has the snapshot and the start time of the
+        // latest check.
         let (Some(stable), Some((snapshot, checked_at))) =
             (self.permit.stable_catalog, &self.permit.catalog_check)
         else {
             return Verdict::AwaitCheck;
         };
 
+        // Extend pgoutput's 32-bit transaction ID to 64 bits, so that it can be compared across a wraparound.
         let full_xid = snapshot.widen_xid(xid);
         if sabotage::active(Fault::IgnoreCatalogChange) {
             Verdict::Discard

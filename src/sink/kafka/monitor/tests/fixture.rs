@@ -92,8 +92,9 @@ impl MonitorFixture {
         }
 
         let mut state = self.topic.lock();
-        // `request_lane` is the check that precedes sending. It also passes a partition that does not exist, so that the sink can reject its
-        // events. `accepts_events` requires in any case that the topic is open, and that the monitor has not suspended the partition.
+        // `request_lane` is the sink's own check before it sends. That check also passes a partition that does not exist, so that the sink
+        // can go on to reject the event. `accepts_events` additionally requires that the topic is writable, and that the monitor has not
+        // suspended the partition.
         let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
             state.on_sent(partition as usize, EVENT_BYTES);
@@ -138,7 +139,7 @@ impl MonitorFixture {
     /// | `unblocked` | That block has ended |
     /// | `announced` | The relay is told that the topic accepts events, and which partitions it has |
     /// | `changed` | The topic's partition count has changed |
-    /// | `relane` | The relay must check again where the events of one lane can go |
+    /// | `relane` | The relay must ask the sink again which lane the events of one lane belong in, and whether it is open |
     /// | `stalled` | A stalled partition's leader acknowledges nothing |
     /// | `room` | The relay may again offer an event that the sink has declined |
     pub(super) fn take_reports(&mut self) -> Vec<String> {
@@ -168,7 +169,8 @@ impl MonitorFixture {
 
         let answer = self.lookup_answer();
         self.monitor.on_broker_answered(now);
-        // As in `monitor_shell`, deduct an outage from the partitions' waits before the answer is used to judge their stalls.
+        // If this answer ends a cluster outage, the monitor has queued `DeductOutage`. Perform it before the monitor examines the answer, so
+        // that the outage's duration does not make the partitions look stalled.
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
     }
