@@ -4,7 +4,20 @@
 //! [`Config::load`] reads one YAML file. A mistake in it is a [`ConfigError`], which names the file, line and column,
 //! and suggests a correction for a misspelled key. No error shows a value that may be a secret.
 //!
-//! Each section of the file has a submodule with its types and its parser.
+//! Each section of the file has a submodule with its types and its parser. These submodules support them:
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `text`, `yaml`, `root` | Decode the file, parse its YAML, and call the parser of each section |
+//! | `field` | The typed accessors with which those parsers read a value |
+//! | `expand` | Expands the references `${env:…}` and `${file:…}` |
+//! | `input` | Detects changes in the referenced files |
+//! | `lint`, `mistakes`, `unbraced` | Find values that are valid but probably not meant, such as `$NAME` without braces |
+//! | `inspect` | An [`Inspection`] is a lenient parse for `config validate` and `config test`, which tolerates unset variables |
+//! | `show` | Renders the effective configuration for `config show` |
+//! | `addressing` | How each kind of sink names its destinations |
+//! | `create` | The settings with which a sink creates missing topics or exchanges |
+//! | `scalars` | Parses the YAML and JSON files of other tools, for `pgoutbox import` |
 
 mod alerts;
 mod amqp;

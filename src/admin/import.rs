@@ -6,6 +6,17 @@
 //!
 //! Each submodule reads the Debezium options that it converts. [`needless`] lists the options that need no equivalent, each
 //! with the reason. Any remaining option is reported as unknown.
+//!
+//! | Step | Modules |
+//! |---|---|
+//! | Find the connectors in a file of any supported format, and choose one | `form`, `choice` |
+//! | Merge its options with those of its Kafka Connect worker and the command line | `options`, `worker`, `request`, `connector` |
+//! | Recognize Java class names, and translate `${…}` references | `class`, `reference` |
+//! | Expand Debezium's regular expressions into table names, and pick the outboxes | `names`, `table_list`, `tables` |
+//! | Reject a connector that masks a column of its events | `masks` |
+//! | Build the source and the sink | `database`, `source`, `kafka`, `rabbitmq` |
+//! | Build the route | `event_router`, `regex_router`, `topic`, `converter`, `avro`, `route` |
+//! | Write the file, and tell the user how the records may differ | `yaml`, `difference`, `summary` |
 
 pub mod yaml;
 mod difference;
@@ -81,7 +92,7 @@ fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigE
     let tables = tables::classify_tables(connector, &router)?;
     // The import fails if Debezium masks a column of the events, because pgoutbox would send it unchanged.
     masks::reject_masked_columns(connector, &router, &tables)?;
-    // The choice of the slot depends on whether Debezium must keep capturing other tables.
+    // The relay can take over Debezium's slot only if Debezium need not keep running for `tables.others`, which are not outboxes.
     let slot = Slot::of(connector, &tables.others);
 
     // Only Debezium Server has a `sink.type`. Without one, the connector runs in Kafka Connect, and so writes to Kafka.

@@ -5,6 +5,10 @@
 //!
 //! Each subcommand receives its `relay_client` as a `Result`, which is an error if the relay has no usable HTTP address. That error
 //! fails a retry or a skip, but not a command that only reads the table.
+//!
+//! - `filter_args` has the options that select events.
+//! - `event` formats one event, and `summary` the table with one row per blocked key.
+//! - `request` sends a request to the running relay.
 
 mod filter_args;
 mod event;
@@ -239,7 +243,8 @@ async fn list(
         return print(empty_message).map_err(output_failure);
     }
     let has_more = found.len() > count;
-    // This also keeps the events of other shards that have the same place as the last one, because `--after` would skip them.
+    // Cut the page to `count` events. Events of different shards can have the same place, and the next page starts after the last event's
+    // place, so `truncate_page` keeps all events with that place, even beyond `count`.
     truncate_page(&mut found, count);
     print_events(&found, json)?;
     if has_more && let Some(last) = found.last() {
@@ -272,7 +277,7 @@ async fn retry(
     RetryArgs { chosen: selection, dry_run, yes, .. }: RetryArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
-        // The endpoint may belong to another relay than the configured one.
+        // Warn if the endpoint may belong to another relay than the configured one. A countdown then lets the operator cancel.
         let skips_countdown = yes || dry_run;
         relay_client.warn_of_other_relay(skips_countdown).await;
     }
@@ -301,7 +306,7 @@ async fn skip(
     SkipArgs { chosen: selection, reason, by, dry_run, yes, .. }: SkipArgs,
 ) -> Result<(), Failure> {
     if let Ok(relay_client) = &relay_client {
-        // The endpoint may belong to another relay than the configured one.
+        // Warn if the endpoint may belong to another relay than the configured one. A countdown then lets the operator cancel.
         let skips_countdown = yes || dry_run;
         relay_client.warn_of_other_relay(skips_countdown).await;
     }
@@ -416,6 +421,7 @@ fn print_events(events: &[ParkedEventSummary], json: bool) -> Result<(), Failure
             print(&json_line(event))
         } else {
             let mut lines = list_entry_lines(event, has_several_tables);
+            // `fate` is the event's state. A skipped event needs no fix.
             let is_unresolved = event.fate != ParkedState::Skipped;
             if let Some(fix) = &event.fix
                 && is_unresolved

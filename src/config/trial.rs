@@ -18,6 +18,6 @@ pub enum PreviewStart {
     NewRows,
     /// It shows the rows that are not yet marked in the status column, if the table has such a column.
     UnsentRows,
-    /// It starts at the stored position of the relay with this name, and so shows the rows that this relay has yet to deliver.
+    /// It starts at the stored position of the relay with this name, and so shows the rows that the named relay has yet to deliver.
     PositionOfRelay(String),
 }

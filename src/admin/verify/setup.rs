@@ -28,6 +28,7 @@ const MAYBE_BEFORE: &str = "maybe";
 
 /// Returns an SQL expression that says whether a row of `table` predates the setup. [`parse_evidence`] reads its value.
 ///
+/// `view` is the relay's stored state, both as its row of `pgoutbox.relay` (`stored`) and in parsed form (`state`).
 /// `receipt_sources` are the tables for which the relay has receipts, or `None` if the receipts cannot be read.
 pub(super) async fn before_setup_sql(
     session: &SqlSession,
@@ -56,7 +57,8 @@ pub(super) async fn before_setup_sql(
         before.push(format!("NOT {is_recent}"));
     }
     if let Some(column) = table.creation_time() {
-        // A column without a time zone can be off by the largest zone offset, `max_lead_micros`, in either direction.
+        // A column without a time zone can be off by the largest zone offset, `max_lead_micros`, in either direction. The condition for
+        // "certainly before" therefore subtracts that margin from the setup time, and the one for "possibly before" adds it.
         let created_before = |shift_micros: i64| {
             let time = literal(&setup_time.plus_micros(shift_micros).to_string());
             format!("{} < {time}::timestamptz", column.sql)
@@ -116,7 +118,8 @@ async fn horizon_of_added_table(
         return Ok(None);
     };
     let is_later_than_relay = table_horizon.xid > relay_receipts.horizon.xid;
-    // When old receipts expire, the tables' horizons move past them. `expired_before` is the latest time to which that has moved one.
+    // When old receipts expire, the tables' horizons move past them. `expired_before` is the latest time to which expiry has moved any
+    // horizon, so only a horizon after that time is certain not to result from expiry.
     let may_have_moved_by_expiry =
         relay_receipts.expired_before.is_some_and(|expired| expired >= table_horizon.time);
     if !is_later_than_relay || may_have_moved_by_expiry {
@@ -124,7 +127,8 @@ async fn horizon_of_added_table(
     }
 
     // A table also gets a later horizon when a lost slot is recovered or its row filter changes. Unlike a newly added table, it then
-    // has receipts from before that horizon, so search for any such receipt, whenever its event was created.
+    // has receipts from before that horizon, so search for any such receipt, whenever its event was created. `written` is the start
+    // and the end of the period in which the receipt was stored, and `None` sets no limit.
     let written_before_horizon =
         ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {

@@ -3,7 +3,9 @@
 //! A row that is missing from the log is unprocessed, so the search for late rows sends it, and retention keeps it.
 //!
 //! An *entry* identifies an outbox row by its offset, a time-based UUID, and its partition number. A *record* is a row of
-//! the log, with entries of one second. The primary key ends with `page`, which is a random number, so no write replaces another.
+//! the log. Its column `offsets` concatenates entries whose offsets fall within the same second.
+//!
+//! The log's primary key ends with `page`, which is a random number, so no write replaces another.
 //! Even a write from an instance that has lost its lease is therefore harmless. Minutes are counted from 1970.
 
 use std::collections::{BTreeMap, HashSet};
@@ -74,7 +76,7 @@ impl SentLog {
         }
     }
 
-    /// Records `rows`, and removes each minute from them once it is written. After a failure, they hold what remains.
+    /// Records `rows`, and removes each minute from them once it is written. After a failure, `rows` has the unwritten minutes.
     pub async fn write(&self, rows: &mut SentRows) -> Result<(), Failure> {
         let text: Arc<str> = format!(
             "INSERT INTO {} (relay, topic, minute, second, page, offsets) VALUES (?, ?, ?, ?, ?, ?)",

@@ -37,7 +37,9 @@ pub struct UnreadBuckets {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct StrayBucket {
     pub topic: String,
+    /// The bucket's name, which normally denotes a minute.
     pub bucket: String,
+    /// The partition number that the application wrote into the row.
     pub partition: i64,
 }
 
@@ -71,6 +73,7 @@ impl UnreadBuckets {
 }
 
 impl StrayBucket {
+    /// Converts this to the type that queries of the outbox table take.
     pub fn to_bucket(&self) -> Arc<Bucket> {
         Arc::new(Bucket { partition: self.partition, name: self.bucket.clone(), is_stray: true })
     }

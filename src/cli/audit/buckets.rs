@@ -35,14 +35,15 @@ impl AuditArgs {
             Screen::scrolling().show(&[line]).map_err(output_failure)?;
         }
 
-        // `--only` resends just the unread rows, without the later events of their keys.
+        // `--only` resends just the unread rows, without the later events of their keys. `--url` is the relay's HTTP endpoint.
         let no_id_filter = Vec::new();
         let resend = ResendArgs::for_audit(no_id_filter, self.only, self.url.clone());
         // The size of one request is limited, so it can take several resends to cover all rows.
         while self.resend
             && let Some(plan) = audit.plan(self.only).await?
         {
-            // `audit.resends` stores the request for the running relay. Once that has sent the rows, they are taken off the list.
+            // `execute_plan` writes the request to `audit.resends`, where the running relay finds it, and waits for the resend to end.
+            // `settle_resent_rows` then takes the rows off the audit's list.
             resend.execute_plan(&audit.resends, config, &plan).await?;
             audit.settle_resent_rows(&plan.request).await?;
         }
@@ -70,6 +71,7 @@ impl AuditArgs {
     }
 
     fn show_buckets(&self, audit: &GroupAudit) -> Result<(), Failure> {
+        // These are the summaries of the buckets with unread rows. `oldest` is `None` if no such row has a time-based offset.
         let buckets = audit.lines();
         if self.json {
             return print_json(&serde_json::json!({"unread": buckets}));

@@ -139,6 +139,7 @@ fn progress_lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> 
         lines.push(StatusLine::new("skipped", text).with_tone(Tone::Warning));
     }
 
+    // A canceled resend normally finishes the keys that it has begun. If it was stalled when it ended, it may not have done so.
     match (ended_at, stall_reason) {
         (Some(at), Some(why)) if job.is_canceled => {
             let text = format!("{at}; keys in progress may end with an old event: {why}");

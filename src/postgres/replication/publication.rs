@@ -3,6 +3,11 @@
 //! A publication that omits a table, some rows or a column causes no error. The data does not arrive, and keepalives
 //! would let the relay confirm past it. The relay therefore confirms nothing before it has checked the catalogs
 //! (guarantee 2 in docs/internals/guarantees.md).
+//!
+//! - `coverage` reads the catalogs, and lists what the publication lacks.
+//! - `family` has the rules by which a publication covers a table, which also depend on the table's ancestors and children.
+//! - `patterns` expands the configured name patterns into the tables that match them.
+//! - `stranger` identifies a streamed table that has outbox columns, but a name that is not configured.
 
 mod family;
 mod patterns;

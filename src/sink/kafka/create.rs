@@ -22,9 +22,8 @@ use crate::primitives::failure::Failure;
 const BROKER_DEFAULT: i32 = -1;
 
 impl Shared {
-    /// Has `topic` created if the lookup result `found` says that it is missing, which is a `Refused` with one of Kafka's codes
-    /// for an unknown topic. Returns the updated result. After a creation that is `Pending`, which means that the topic is being
-    /// created and must be looked up again.
+    /// Creates `topic` if the lookup result `found` is a `Refused` with one of Kafka's codes for an unknown topic. Any other result is
+    /// returned unchanged. A successful request returns `Lookup::Pending`, which tells the caller to look the topic up again.
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
             (Some(options), Lookup::Refused(code)) if error::is_missing(code) => {
@@ -59,7 +58,7 @@ impl Admin {
             // The topic stays pending until a lookup through the producer finds it too.
             Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
             Ok(Lookup::Refused(newer_code)) => newer_code,
-            // A plain lookup never has this result.
+            // `look_up_topic` never returns this variant, so the original code is kept.
             Ok(Lookup::CreationFailed(_)) => code,
             Err(cause) => {
                 let message = format!("cannot ask the brokers to create topic `{topic}`");
@@ -68,6 +67,7 @@ impl Admin {
                 );
             }
         };
+        // Auto-creation gives no reason for a failure, so check whether the name collides with that of an existing topic.
         let may_collide = error::is_missing(code) && topic.contains(['.', '_']);
         if may_collide && let Some(failure) = self.collision(topic) {
             return Lookup::CreationFailed(failure.code(error::name(code)));

@@ -55,11 +55,13 @@ impl StalledSlot {
         let postgres = PrivatePostgres::start(server, server_settings).await;
         let database = Database::create_on(&postgres.cluster(), "monitor").await;
         database.create_outbox().await;
+        // The relay's role has the name of its database.
         let name = database.name();
         database
             .sql()
             .run(&format!("GRANT pg_monitor TO {name}; CREATE TABLE other (x text)"))
             .await;
+        // Replace the stdout sink with a Kafka sink on port 1, where nothing listens.
         let settings = Settings::stdout(&database)
             .with("monitor", serde_json::json!({"interval": sample_interval}))
             .with("sinks", serde_json::json!({"events": {"kafka": {"brokers": ["127.0.0.1:1"]}}}));

@@ -5,6 +5,8 @@
 //! The files use example addresses on `localhost`, which the tests replace. Their Kafka routes send an event to the default topic,
 //! `outbox.event.<aggregate type>`, unless the row names its own. The expected table names, headers and paths are those that each
 //! file configures.
+//!
+//! The submodule `compose` tests the example `docker-compose.yml`, by running its commands against local servers.
 
 mod compose;
 
@@ -268,6 +270,7 @@ fn rabbit_with_exchange_and_queue(name: &str) -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, name);
     rabbit.create_exchange(name, "topic", /* arguments */ json!({}));
     rabbit.create_queue(name, QueueKind::Quorum, /* arguments */ json!({}));
+    // The binding key `#` matches every routing key.
     rabbit.bind(name, name, "#");
     rabbit
 }
@@ -290,7 +293,7 @@ fn settings_for_test_servers(
     // Replace each `${env:NAME:-default}` with its default.
     replace(r"\$\{env:\w+:-([^}]*)\}", "$1");
 
-    // Replace the login and the address separately. If a file's URL lacks the user `relay`, replacing the whole URL would hide that.
+    // Each file must log in as the user `relay`. The login and the address are replaced separately, so that a file with another user fails.
     let url = database.relay_url();
     let (login, address) = url.split_once('@').unwrap();
     replace("postgres://relay", login);

@@ -54,6 +54,7 @@ async fn an_oversized_event_holds_back_the_later_events_of_its_key() {
     driver.run_until("the sink's report", |driver| !driver.poison.is_empty()).await;
     assert_eq!(broker.read(&topic), [(0, b"1".to_vec())], "before the second is settled");
     let (id, failure) = driver.poison.pop().expect("poison");
+    // Event 1 is the second, oversized one. Its failure names the topic's limit.
     assert_eq!((id, failure.class()), (1, FailureClass::Poison));
     assert!(failure.to_string().contains("2000"), "{failure}");
 
@@ -110,6 +111,7 @@ async fn run_with_random_rejections(seed: u64) {
     let topic = size_limited_topic(&broker, 3).await;
     let config = if seed.is_multiple_of(2) { broker.sink_config() } else { lz4_config(&broker) };
     let mut driver = setup::start_with_config(&config, &[]).await.expect("the sink starts");
+    // Park each rejected event with the later events of its key. Parked events count as settled.
     driver.policy = Policy::Park;
 
     let mut random = seeded_generator(seed);
@@ -207,6 +209,7 @@ async fn assert_recovers_from_topic_deletion(broker: &Broker, config: KafkaConfi
         broker.create_named_topic(&topic, /* partitions */ 1, /* config */ &[]).await;
     }
     driver.run_until_settled().await;
+    // Event 0 was deleted with the old topic.
     assert_eq!(deduplicated_first_bytes(broker, &topic), Vec::from_iter(1..20));
     driver.stop().await;
 }
@@ -274,6 +277,7 @@ fn seeded_generator(seed: u64) -> impl FnMut() -> u64 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
+        // Return only the upper 53 bits.
         state >> 11
     }
 }

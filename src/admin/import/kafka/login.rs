@@ -3,6 +3,8 @@
 //! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result
 //! refers to the environment variable `variable` instead. `secret_reference` does the same, but never copies literal text.
 //! The result has the `text` to write into the YAML, and `notes` that become comments on it.
+//!
+//! A `Producer` looks up the Java producer's options, and a `Mapping` is a YAML map of the generated configuration.
 
 use super::Producer;
 use crate::admin::import::connector::Setting;

@@ -133,8 +133,8 @@ impl PolledTable {
     /// Records the cursor after a page. `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;
-        // If a page was sent without a list of copies, the poller knew that the table has none. An empty list records that, so that
-        // the poller does not look for copies before later pages.
+        // The poller sends a page without listing the copies only if it knows that the table has none. An empty list records that
+        // knowledge, so that the poller does not look for copies before later pages.
         if !matches!(self.copies, StoredCopies::Listed(_)) {
             self.on_copies_listed(CopyFilter::default());
         }
@@ -142,8 +142,8 @@ impl PolledTable {
 
     /// Records that the table was pinned. `repair` is the kind of read that will remove the pin.
     ///
-    /// A suspended table gets `Repair::Poll`, and later continues at its cursor. The greater variants of `Repair` are backfills, which
-    /// read the table from its start, so the cursor is dropped.
+    /// A suspended table gets `Repair::Poll`, and later continues at its cursor. The variants that sort after it, `Backfill` and
+    /// `Requested`, read the table from its start, so the cursor is dropped. The sabotage `DropCursor` drops it for a suspended table too.
     pub(super) fn on_pinned(&mut self, repair: Repair) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
             self.expect_backfill();
@@ -151,7 +151,8 @@ impl PolledTable {
         }
     }
 
-    /// Discards the list of stored events, which lacks those that were parked or skipped after it was made.
+    /// Prepares for a backfill by discarding the list of copies. The backfill must also omit the events that were parked or skipped after
+    /// that list was made.
     pub(super) fn expect_backfill(&mut self) {
         self.copies = StoredCopies::Outdated;
     }
@@ -260,6 +261,7 @@ mod tests {
         let denied = Failure::fixable("permission denied").code("42501");
         let unsendable = Failure::fixable("invalid encoding").code("22021");
         let now = Instant::now();
+        // Only the lock timeout is transient. The code 22021 (character_not_in_repertoire) is what makes a failure count as unsendable.
         for (failure, is_named, expected) in [
             (locked(), false, Suspend),
             (locked(), true, Suspend),

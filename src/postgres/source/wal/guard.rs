@@ -45,7 +45,7 @@ pub(super) struct Guard {
     tracker: Tracker,
     /// The tracker's output, such as the next query, permit and wake-up time.
     effects: Effects,
-    /// Runs the tracker's queries.
+    /// Runs the tracker's queries. Its field `owned` has the handle for writing the stored state, and is `None` if the session stores none.
     queries: Queries,
 }
 
@@ -84,7 +84,8 @@ impl Guard {
             let own_transactions = owner.transactions().clone();
             // Surveys measure backfills in the background, and request a check through this signal.
             let changed = Arc::clone(&link.immediate_check);
-            // `server_run` identifies the server's last start, so that a survey fails after a restart or a failover.
+            // `holder.server_run` identifies the run of the server during which this session took over the state. A survey fails if the
+            // server has restarted or failed over since then.
             let surveys =
                 Surveys::new(settings, application_name, &owner.holder.server_run, changed);
             (OwnedState { state, own_transactions, catalog, overlap }, (owner, surveys))
@@ -157,7 +158,7 @@ impl Guard {
     /// Runs checks until `session` is due for renewal.
     async fn check_until_renewal(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let renew_at = Instant::now() + renew_after(self.subscription.source.wal_sender_timeout);
-        // Keep lock waits short, because the reader may be waiting for the next check.
+        // Keep lock waits short, because the reader may be waiting for the next check. The other timeouts stay as they are.
         let limits = Limits::INHERITED.with_lock(Duration::from_millis(500));
         session.set_limits("setting `lock_timeout`", limits).await?;
 
@@ -176,7 +177,7 @@ impl Guard {
                 failure = session.closed() => return Err(failure),
                 () = sleep_until(self.effects.wake_at.map_or(renew_at, |at| at.min(renew_at))) => Input::Tick,
                 () = self.link.immediate_check.notified() => Input::CheckRequested(Urgency::Immediate),
-                // A busy stream requests a check with every keepalive, so ignore the requests that change nothing.
+                // A busy reader requests a check with every keepalive, so ignore further requests while one is pending.
                 () = self.link.routine_check.notified(), if self.tracker.accepts_routine_request() => {
                     Input::CheckRequested(Urgency::Routine)
                 }
@@ -235,9 +236,11 @@ impl Guard {
     fn step(&mut self, input: Input) {
         let now = Instant::now();
         let confirmed = self.confirmed.borrow().lsn();
-        // The relay sends events only while it has recent contact with the server, because a standby instance could otherwise
-        // have the slot. A login that is refused because of a shutdown counts as contact, since no standby can connect either.
-        // Any other refusal, such as at `max_connections`, does not count.
+        // The relay sends events only while it has had recent *contact* with the server, because after a long silence, a standby instance
+        // may have taken over the slot. `on_response` records the time of a contact.
+        //
+        // A login that is refused because of a shutdown counts as contact, since no standby can connect either. Any other refusal, such
+        // as at `max_connections`, does not count.
         let is_contact = match &input {
             Input::Failed(failure) => failure.error_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
@@ -246,6 +249,7 @@ impl Guard {
             self.link.contact.lock().on_response(now);
         }
 
+        // The report has the reader's latest positions.
         let report = self.link.report.lock().take();
         for input in [Input::Confirmed(confirmed), Input::Report(report), input] {
             self.tracker.step(now, input, &mut self.effects);
@@ -255,7 +259,7 @@ impl Guard {
             self.link.permit.send_replace(permit);
         }
         if std::mem::take(&mut self.effects.has_written_state) {
-            // Wake the background task that waits for newly processed rows.
+            // The new state may count more rows as processed, so wake the background task that sets their status column.
             self.link.rows_processed.notify_one();
         }
     }

@@ -10,9 +10,11 @@
 //! The definitions use these shared helpers:
 //!
 //! - `measured_value` leaves the value unchanged, and `one_if` converts a condition to 1 or 0.
-//! - `no_symptom` is for an alert that its cause describes fully. `explain_delay` adds the oldest unsettled event to a headline.
+//! - `no_symptom` gives an alert no text of its own, because the problem that causes it already says everything.
+//! - `explain_delay` adds the oldest unsettled event to a headline.
 //! - `Relation::new` takes the possible causes and the effect. `DELAY` has the usual causes of late delivery, and `REJECTION` those
-//!   of held or parked events. A relation's `latent` says where to look for a cause if none of the listed problems is present.
+//!   of held or parked events. A relation's `latent` says where to look for a cause if none of the listed problems is present:
+//!   with `LatentCauses::Sinks`, the alert then names the sinks that have begun to fail.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
@@ -135,6 +137,7 @@ pub(super) const SECONDS_SINCE_CONFIRM: MetricDefinition = MetricDefinition {
     relation: Relation::DELAY,
 };
 
+/// Adds up `readings.failures`, which counts the last minute's failed deliveries for each sink and reason.
 pub(super) const FAILURES_PER_MINUTE: MetricDefinition = MetricDefinition {
     value: |readings| {
         // This uses `fold`, because `sum` returns -0 for an empty iterator of floats.

@@ -9,6 +9,9 @@
 //! | `live` | Streams the transactions while they run |
 //! | `behind` | Streams them only afterwards, because its walsender is frozen during the sequence |
 //! | `killed` | Streams, and is killed and restarted during each sequence |
+//!
+//! The relays print their records to standard output. `start_server` limits the server's decoding memory to 64 kB, beyond which a
+//! transaction is *large*. It also creates the table `other`, whose long values are stored uncompressed.
 
 use std::collections::HashSet;
 use std::process::Command;
@@ -145,6 +148,7 @@ async fn run_round(
         "CREATE TABLE new{round} (n int); CREATE TABLE part{round} (LIKE outbox INCLUDING DEFAULTS)"
     ))
     .await;
+    // The previous round may have restarted relays. This also waits until all of them are streaming again.
     assert_same_records(sql, relays, "a restart").await;
 
     // Freeze the walsender of `behind`, so that it decodes the sequence only after all of its rollbacks. The server treats a

@@ -44,6 +44,7 @@ async fn the_later_events_of_a_key_follow_the_chosen_one(server: Server) {
 
     let id = fixture.database.event_id(2).await;
     let confirmed_before = fixture.database.confirmed().await;
+    // Choosing event 2 also selects the later events of its key, 3 and 4.
     let output = resend(&fixture.settings, &["--id", &id, "--dry-run"]);
     assert!(output.contains("3 events of 1 key"), "{output}");
     let output = resend(&fixture.settings, &["--id", &id]);
@@ -99,7 +100,7 @@ async fn the_only_option_is_refused_for_a_compacted_topic(server: Server) {
 
 async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
     let fixture = Fixture::new(server, "time").await;
-    fixture.topics.create("rebuild", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    fixture.topics.create("rebuild", /* partitions */ 1, /* replicas */ 1, /* config */ &[]).await;
     let _relay = Relay::streaming(&fixture.settings).await;
     // Event `n` is created at `n` o'clock UTC. Each has its own key, because a resend includes a key's later events.
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, created_at)
@@ -132,6 +133,7 @@ async fn a_resend_requested_without_a_relay_runs_when_one_starts(server: Server)
     // The full ordering key consists of the aggregate type and the aggregate ID.
     let output = resend(&fixture.settings, &["--key", "order/a", "--no-wait"]);
     assert!(output.contains("pending until a relay is started"), "{output}");
+    // A second resend is refused while the first is pending.
     let output = try_resend(&fixture.settings, &["--all"]).unwrap_err();
     assert!(output.contains("already"), "{output}");
     // Without arguments, the command reports on the pending resend.
@@ -173,6 +175,7 @@ async fn a_canceled_resend_leaves_no_key_incomplete(server: Server) {
 }
 
 async fn a_polling_relay_resends_events(server: Server) {
+    // This is an initialized outbox with the topic `order`, and the settings of a relay that polls it.
     let PolledOutbox { database, topics, settings } = PolledOutbox::create(server, "polled").await;
     let _relay = Relay::streaming(&settings).await;
     for n in 1..=3 {
@@ -200,6 +203,7 @@ async fn a_key_with_parked_events_is_left_out(server: Server) {
     let insert_oversized = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                VALUES ('order', 'a', 'happened', jsonb_build_object('n', 5, 'p', repeat('p', 3000)))";
     fixture.database.sql().run(insert_oversized).await;
+    // This retries until the closure returns `Ok`. An `Err` holds the progress so far, which must keep changing.
     wait_while_progressing("an event to be parked", async || {
         let parked = list_parked(&fixture.settings, &[]).len();
         if parked == 1 { Ok(()) } else { Err(parked) }
@@ -228,6 +232,7 @@ async fn an_event_with_a_rejected_timestamp_delays_no_other(server: Server) {
     let output = resend(&fixture.settings, &["--all"]);
     let id_query = "SELECT id FROM outbox WHERE payload->>'n' = '5'";
     let rejected_id = fixture.database.sql().value(id_query).await.unwrap();
+    // "1 event" ends the line that counts the events that were not sent.
     for part in
         ["8 of 9 events", "1 event\n", &rejected_id, "message.timestamp.before.max.ms", "done"]
     {

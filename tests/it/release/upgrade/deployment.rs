@@ -59,7 +59,8 @@ impl Deployment {
         Self { release, mode, database, topics, current_settings: current, unfinished_work: None }
     }
 
-    /// Adds the events and routes of `work`, if the release can store incomplete keys and park dead letters.
+    /// Adds the events and routes of `work`, which make the release leave an incomplete key and a parked dead letter behind. This does
+    /// nothing for a release that is too old to store those.
     pub(super) fn with_unfinished_work(mut self, work: UnfinishedWork) -> Self {
         if self.release.has_incomplete_keys() {
             self.current_settings = work.add_sink_and_routes(self.current_settings);
@@ -105,6 +106,7 @@ impl Deployment {
         } else {
             delivered += SEEDED_PAYMENTS;
         }
+        // Wait until that many records are in Kafka.
         Reader::new(&self.topics).read_count(delivered);
         if self.unfinished_work.is_some() {
             UnfinishedWork::make_key_incomplete(&settings);
@@ -203,6 +205,7 @@ impl Deployment {
         // events.
         run_parked(&self.current_settings, &["retry", "--all"]);
         self.wait_until_true("SELECT count(*) = 0 FROM pgoutbox.parked").await;
+        // The relay's slot has the name of the test's database.
         self.wait_until_true("SELECT resend->>'ended_at' IS NOT NULL FROM pgoutbox.relay WHERE slot = current_database()").await;
     }
 

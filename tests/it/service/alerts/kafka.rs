@@ -3,7 +3,8 @@
 //! [`AlertWatcher`] is an Alertmanager that receives the relay's alerts. A rule is given as a metric's name and the options
 //! that override its defaults. With `halting`, a rejected event halts the relay instead of being parked.
 //!
-//! Every topic has one partition and one replica. `database.insert` takes an aggregate type, its ID and an event number.
+//! `topics.create` takes a name, the numbers of partitions and replicas, and the topic's settings. `database.insert` takes an aggregate
+//! type, which selects the topic, an aggregate ID and an event number. `with_short_waits` shortens the relay's backoff.
 //!
 //! `watcher.wait_for_alert` waits for an alert whose annotations contain the given texts. `rule_with_short_delays` makes a
 //! rule fire and clear after 300 ms. `code_spans` returns the parts of a text that are between backticks.
@@ -60,6 +61,7 @@ async fn parking_alerts_fire_until_the_events_are_delivered(server: Server) {
     let database = create_outbox_database(server).await;
     let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "100")]).await;
+    // These rules raise `PgoutboxParkingFull` and `PgoutboxWindowFull`. `PgoutboxParked` is a default alert.
     let rules = [
         rule_with_short_delays("parked_share", &json!({"above": 0.5})),
         rule_with_short_delays("window_full", &json!({})),
@@ -79,6 +81,7 @@ async fn parking_alerts_fire_until_the_events_are_delivered(server: Server) {
     // One of at most ten events is parked.
     assert_eq!(relay.metric("pgoutbox_parked_share", &[]).await, Some(0.1));
 
+    // 100 events are more than the 10 that can be parked and the 40 that fit into the window.
     for n in 2..=100 {
         database.insert("order", "a", n).await;
     }
@@ -126,6 +129,7 @@ async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(serve
         }
         database.insert("order", "9", 9).await;
         let alert = relay.wait_for_log(&["PgoutboxTopicRecreated", "alert firing"]).await;
+        // The alert names the topic, and suggests `pgoutbox resend -c FILE` for the lost events.
         assert!(alert.contains(&topics.name("order")) && alert.contains("resend -c"), "{alert}");
         relay.wait_status("the new event", |it| it["sinks"][0]["delivered"] == 9).await;
         assert!(relay.status().await.unwrap()["problems"].to_string().contains("topic_recreated"));

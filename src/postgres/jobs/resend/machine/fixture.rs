@@ -5,8 +5,8 @@ use super::interface::{ResendKey, ResendRow};
 /// The hash by which SQL sorts the example key. Its value is arbitrary.
 pub(super) const KEY: i64 = 7;
 
-/// Returns the example key, whose resend starts at `row(1)`. A key has two hashes: SQL computes `key`, and the relay's core
-/// computes `ordering_key`. Both values are arbitrary here.
+/// Returns the example key, whose resend starts at `row(1)`. A key has two hashes, which are both arbitrary here. SQL computes `key`
+/// to sort the keys of a resend, whereas `ordering_key` is the hash by which the relay's core knows the same key.
 pub(super) fn key() -> ResendKey {
     ResendKey {
         key: KEY,

@@ -50,12 +50,14 @@ pub(super) struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Creates a CA, a client certificate for the role `certified` with its key in four forms, and three CRLs.
+    /// Creates a CA, a client certificate for the role `certified` and three CRLs. The client's key is written in four forms:
+    /// plain PEM, encrypted with the passphrase `hush`, DER, and world-readable.
     pub(super) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         let this = Self { home: TempDir::new().unwrap(), authority };
+        // libpq looks for its default certificates and keys in `~/.postgresql`.
         fs::create_dir(this.expand_home("$/.postgresql")).unwrap();
         this.write("ca.pem", this.authority.pem().as_bytes());
 
