@@ -3,6 +3,9 @@
 //! Each change is one conditional batch that requires the lease's owner and version, and raises the version. Checking the
 //! owner alone would not be enough, because a write that timed out could take effect after later ones. After an uncertain
 //! outcome, the same batch is repeated before any other. A standby takes over once the version stops changing.
+//!
+//! Each relay has one partition of `pgoutbox_state`. A row in it is identified by `kind` and `name`, and has its data in the columns `meta`
+//! and `body`.
 
 use std::time::Duration;
 
@@ -136,8 +139,8 @@ impl Lease {
     pub async fn destroy(mut self) -> Result<(), Failure> {
         let partition = &self.partition;
         let text = format!("DELETE FROM {} WHERE relay = ?", self.partition.table.cql());
-        // The update only serves to carry the condition. It leaves no row behind, because the partition's tombstone
-        // has the same timestamp and so covers it.
+        // The deletion must depend on the lease's owner and version, so the batch has an update that only serves to carry that condition.
+        // The update leaves no row behind: all statements of a batch have the same timestamp, and a deletion wins such a tie.
         let batch = [
             self.conditional_update("meta = null", Vec::new()),
             Query::new(text, [(*partition.key).into()]),
@@ -168,7 +171,8 @@ impl Lease {
         let was_sent = std::mem::replace(is_sent, true);
         let result = self.partition.client.batch(&self.partition.table, batch).await.inspect_err(
             |failure| {
-                // Only a definite rejection of the first attempt proves that the batch will never take effect.
+                // Only a definite rejection of the first attempt proves that the batch will never take effect. If a later attempt is
+                // rejected, an earlier one that timed out may still be applied.
                 if !was_sent && failure.class() != FailureClass::Transient {
                     self.pending = None;
                 }

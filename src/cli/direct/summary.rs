@@ -4,7 +4,8 @@
 //! A [`DiscoveredSetup`] holds the command's options, and what it has found in the database. The plan's [`TrialEffect`] says what
 //! the trial does to the database:
 //!
-//! - `ReadOnly`: it reads a temporary copy of a slot, or is a *preview*, which only queries the table. The value says why.
+//! - `ReadOnly`: it reads a temporary copy of a slot, or is a *preview*, which only queries the table. The variant holds the
+//!   reason why the trial must not change anything.
 //! - `TemporarySlot`: it reads a temporary slot through an existing publication.
 //! - `TemporarySlotAndPublication`: it first creates the publication, or adds its table to it.
 //! - `OwnRelay`: it stores its position under a relay name that is new, or that an earlier trial has created.
@@ -35,7 +36,7 @@ impl DiscoveredSetup {
             }
         }
         lines.extend(web_ui.map(|address| format!("web UI: http://{address}")));
-        // If no table was found, the trial has created an empty one.
+        // `lacks_table` means that the database had no outbox table at first. The trial has created an empty one by now.
         if self.lacks_table() {
             lines.push(format!(
                 "to try it: INSERT INTO {} (aggregate_type, aggregate_id, event_type, payload) \
@@ -83,7 +84,7 @@ impl DiscoveredSetup {
             TrialEffect::OwnRelay(name) => {
                 let cost = match source.mode {
                     SourceMode::Wal => "The server retains WAL for its slot",
-                    // A polling relay holds back retention instead: other relays keep the rows that this one has not read.
+                    // A polling relay has no slot, so it retains no WAL. But other relays may not delete the rows that it has not read.
                     SourceMode::Table => "No other relay's retention deletes its unread rows",
                 };
                 format!(

@@ -1,4 +1,5 @@
-//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or a read-only preview.
+//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or a *preview*. A preview is
+//! a trial that only queries the tables and stores no position, so it has nothing to confirm.
 
 use std::time::Duration;
 
@@ -54,14 +55,15 @@ impl Source for PostgresSource {
     async fn wait_for_server_shutdown(&self, grace: Duration) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.wait_for_server_shutdown(grace).await,
-            // The poller and the preview never hold up a shutdown, so this future never completes for them. A fast shutdown closes their
-            // SQL connections. In a smart shutdown, their next periodic login is refused, and the poller then ends and the preview
-            // disconnects.
+            // The poller and the preview leave a server that is shutting down on their own, so this future never completes for them.
+            // A fast shutdown closes their SQL connections. To notice a smart shutdown, they log in again periodically. When the server
+            // refuses that login, the poller ends and the preview disconnects.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
         Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)
     }
 
+    /// Waits until the reader has failed, and returns the reason.
     async fn ended(&mut self) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.ended().await,
@@ -78,6 +80,7 @@ impl Source for PostgresSource {
         }
     }
 
+    /// Stores the confirmed position, and disconnects. In a clean stop, this follows `close`.
     async fn finish(self) -> Result<(), Failure> {
         match self {
             Self::Wal(wal, _) => wal.finish().await,

@@ -3,6 +3,8 @@
 //! It reads libpq's URL and `key=value` forms (PostgreSQL manual, "Connection Strings"), and translates those of JDBC,
 //! Npgsql, SQLAlchemy and Prisma. An error never quotes anything that could be part of a password, because a password with
 //! an unescaped `/`, `@` or space ends up in other parts of the string.
+//!
+//! The submodules `url` and `keywords` parse libpq's URL and `key=value` forms. The others are named after their drivers.
 
 mod keywords;
 mod prisma;
@@ -85,7 +87,8 @@ pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> 
     let index = pairs.iter().position(|(key, _)| !is_libpq_key(key))?;
     let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
     let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));
-    // Without a user or a database, the URL may be misread. In `postgres://relay:12?ab=c`, `12?ab=c` may be a password.
+    // A URL without a user or a database may lack its `@host`. `postgres://relay:12?ab=c` parses as the host `relay`, the port 12 and the
+    // unknown key `ab`, but may mean the user `relay` with the password `12?ab=c`.
     let has_user_or_database =
         ["user", "dbname"].iter().any(|key| effective_value(pairs, key).is_some());
     (has_user_or_database && !follows_secret && looks_like_parameter_name(key)).then_some(key)

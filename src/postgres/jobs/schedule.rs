@@ -1,7 +1,18 @@
 //! Delivers scheduled events. They wait in a *schedule table* until their `deliver_at` time, when the *mover* task moves
 //! them to the outbox. One transaction inserts and deletes each row, so none is lost or moved twice (guarantee 17).
 //!
-//! The move is an anonymous `DO` block, so it runs with the relay's privileges and leaves no function to migrate.
+//! The move is an anonymous `DO` block, so it runs with the relay's privileges, and no stored function has to be upgraded with pgoutbox.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `mover` | Runs the task, while the relay can deliver events |
+//! | `round` | Runs the SQL of one *round*, which moves one batch of due rows |
+//! | `cursor` | Decides where in the table's index a round starts to scan, to skip the dead entries of moved rows |
+//! | `pace` | Limits how many rows are moved in each interval, so that they do not delay the application's other events |
+//! | `table` | Describes a schedule table, and lists the existing ones. A table is *orphaned* if its outbox was renamed or dropped |
+//! | `setup` | Builds the statements with which `init` creates or repairs a schedule table |
+//! | `status` | Reads a schedule table's state and rows, for the monitor and for commands |
+//! | `row_error` | Redacts the stored reason why a row could not be moved, for the status and the log |
 
 mod row_error;
 mod table;

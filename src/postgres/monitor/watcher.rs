@@ -3,6 +3,9 @@
 //! For each sample, the slot monitor calls [`Watcher::record_sample`], measures the disk if necessary, and then calls
 //! [`Watcher::report`]. The module does no I/O, apart from reading the wall clock. `now` and the other points in time
 //! are durations since a fixed moment of the caller's choice.
+//!
+//! An *outage* is a period in which a sink accepts no events. The *WAL budget* is the lag beyond which the relay then parks the waiting
+//! events, so that its slot can advance.
 
 use std::time::Duration;
 
@@ -97,6 +100,7 @@ impl Watcher {
         });
         // `lists_wal` says that the server is a primary, and that the role may list `pg_wal`.
         let should_list_wal = sample.lists_wal && (needs_wal_size || needs_file_age);
+        // Without a confirmed position, only the listing's total size is needed, and position zero is a placeholder.
         should_list_wal.then(|| confirmed.unwrap_or_default())
     }
 
@@ -111,9 +115,11 @@ impl Watcher {
         let missing = self.omissions(&sample, disk, relay);
         let volume = self.volume_usage(&sample, disk);
         let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
-        // Right after an outage, `restart_lsn` has yet to follow the relay's progress. And if another instance reads the slot, that
-        // instance is assumed to keep it moving. The forecast then expects an advance although the recent trend shows none.
+        // The forecast normally extrapolates the slot's recent movement. In two cases, it should expect a stalled slot to advance: right
+        // after an outage, because `restart_lsn` follows the relay's progress with a delay, and if another instance reads the slot,
+        // because that instance is assumed to park events in time.
         let expects_slot_to_advance = has_outage_just_ended || defers_to_other_instance(relay);
+        // This writes the forecasts into `sample.report`.
         self.exhaustion.forecast(&mut sample, volume, relay.wal_budget, expects_slot_to_advance);
 
         let mut report = sample.report;
@@ -147,7 +153,7 @@ impl Watcher {
         received: Lsn,
     ) {
         let earlier = self.busy_since.take().filter(|(position, _)| *position == received);
-        // A standby instance receives nothing, so its position says nothing about the walsender.
+        // A standby instance receives nothing, so its position stays at zero however well the walsender progresses.
         if let Some(walsender) = walsender
             && walsender.is_busy
             && received != Lsn::ZERO
@@ -252,7 +258,7 @@ impl Watcher {
         } else if self.config.wal_volume.is_none()
             && (sample.report.max_slot_wal_keep_size.is_none() || sample.archiver.is_some())
         {
-            // The volume's size is worth asking for, because an unlimited slot or a failing archiver can fill it.
+            // Advise configuring the volume only if something can fill it: a slot without a size limit, or a WAL archiver that may fail.
             lines.push(format!(
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));

@@ -31,7 +31,8 @@ pub struct StateOwner {
     state: State,
     /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is outdated.
     writer_xid: i64,
-    /// The latest transactions that this owner has committed.
+    /// The IDs of the latest transactions that this owner has committed. The relay must not mistake them for the application's writes, or
+    /// it would keep reading tables and storing progress on an idle database.
     transactions: OwnTransactions,
     renewal: Option<LeaseRenewal>,
 }
@@ -86,8 +87,10 @@ impl StateOwner {
         &self.state
     }
 
-    /// Applies `change` and writes the result. If `init` or an interrupted call has written meanwhile, `change` is
-    /// applied to that state instead, so it must be idempotent. Safe to cancel.
+    /// Applies `change` to the state, and writes the result. Safe to cancel.
+    ///
+    /// The stored state can be newer than this owner's copy, if `pgoutbox init` or a canceled call of this method has written it. The
+    /// state is then reloaded, and `change` is applied again. It may already contain that change, so `change` must be idempotent.
     pub async fn update(
         &mut self,
         session: &SqlSession,
@@ -97,8 +100,9 @@ impl StateOwner {
             let mut state = self.state.clone();
             change(&mut state);
             let exemptions = self.discarded_receipts.pending();
-            // Exempt the rows whose receipts were discarded in the same write that may advance the progress past them. The exemption
-            // reaches from the stored progress to the server's current transaction ID and time.
+            // The audit would report a processed row whose receipt was discarded. This write may record such rows as processed, so it
+            // must also exempt them. The exemption covers the rows from the stored progress up to the server's current transaction ID and
+            // time, which `current_receipt_horizon` reads.
             if exemptions.affects(&state) {
                 exemptions.apply(&self.state, &mut state, current_receipt_horizon(session).await?);
             }
@@ -112,6 +116,7 @@ impl StateOwner {
                 server_run,
                 last_writer_xid: Some(self.writer_xid),
                 has_new_registry,
+                // Only the owner's writes also update the lease, and the copy of the progress that a downgraded relay would read.
                 owns_epoch: true,
                 lease: Some(self.lease),
             };
@@ -142,6 +147,8 @@ impl StateOwner {
         if sabotage::active(Fault::SkipFlush) {
             return Ok(());
         }
+        // Assigning a transaction ID makes the transaction write a commit record, and `local` waits for the flush but not for standbys.
+        // The `WHERE` condition fails if this session is fenced. `WRITING` describes the operation in error messages.
         let sql = format!(
             "SELECT pg_current_xact_id()::text::bigint, set_config('synchronous_commit', 'local', true) WHERE {}",
             self.holder.lock_epoch_sql()
@@ -174,6 +181,7 @@ impl StateOwner {
     /// Adopts the state that another transaction has written under this epoch. Fails if this session is fenced.
     async fn reload(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let stored = StoredState::read(session, &self.holder.slot).await?;
+        // This fails if the server has restarted or failed over since the session took ownership.
         self.holder.server_run.verify(session).await?;
 
         // State is not trusted if it was restored from a dump.
@@ -182,7 +190,7 @@ impl StateOwner {
                 && stored.row.epoch == self.holder.epoch
                 && stored.writer_xid != Some(self.writer_xid)
         });
-        // `current_state` is `None` if a release with an older storage format has taken over since.
+        // `current_state` is `None` if an earlier release of pgoutbox, which stores its progress in an older format, has run since.
         let Some((state, writer_xid)) =
             newer.and_then(|stored| stored.current_state().cloned().zip(stored.writer_xid))
         else {

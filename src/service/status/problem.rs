@@ -1,5 +1,11 @@
 //! Builds the ranked list of a relay's current problems, each with its cause, effect and fix. `pgoutbox status`, the web
 //! UI, `/readyz`, `pgoutbox check` and the alerts all use this list, so that they agree (docs/diagnostics.md).
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `causes` | Finds the problems that the relay's status and the latest sample of the database show directly |
+//! | `latent` | Describes conditions that are normally harmless, such as an open transaction, and are named only to explain an alert |
+//! | `diagnosis` | Relates each alert to the problem that causes it |
 
 mod causes;
 mod latent;

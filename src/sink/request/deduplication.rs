@@ -56,11 +56,11 @@ pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEven
     format!("{prefix:032x}")
 }
 
-/// Returns the time at which a polled row was read, if its message may contain that time, which differs after a restart.
+/// Returns the time at which a polled row was read, as text, or `None` if its message cannot contain that time.
 ///
-/// The poller does not know a row's commit time, and puts the read time in `commit_time_micros`. A message uses that as the
-/// time of its event, except in two cases whose time is stable: the row has a creation time, or the message is a resend,
-/// which carries the time at which the operator requested it.
+/// The poller does not know a row's commit time, and puts the read time in `commit_time_micros`. A message that states the time of its
+/// event therefore contains the read time. There are two exceptions: a row with a creation time uses that instead, and a resend uses the
+/// time at which the operator requested it.
 fn read_time(event: &RoutedEvent) -> Option<String> {
     let has_stable_time = event.event.created_at_micros().is_some()
         || event.headers.iter().any(|(name, _)| name == RESENT_HEADER);

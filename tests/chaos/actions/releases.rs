@@ -23,6 +23,7 @@ impl Walk<'_> {
             // Recording this *exposure* tells the walk's order check to allow for that.
             let all_tables = None;
             self.record_exposure(relay, all_tables, Exposure::TableRead);
+            // Most deployments are rolling ones, in which both releases run side by side for a while. The exact share is arbitrary.
             if self.rng.random_bool(0.7) {
                 self.rolling_restart(relay)?;
             } else {
@@ -43,8 +44,8 @@ pub fn upgrade(walk: &mut Walk, relay: usize) -> Result<bool> {
     Ok(upgraded)
 }
 
-/// Rolls back after a settle point, because the old binary cannot repair gaps or reroute parked events. It also rejects
-/// the state of a shard, so a sharded relay makes this action impossible.
+/// Rolls back to the old binary. That binary cannot repair gaps or reroute parked events, so a settle point first ensures that there are
+/// none. The old binary also rejects the stored state of a shard, so this action is impossible while any relay is sharded.
 pub fn downgrade(walk: &mut Walk, _: usize) -> Result<bool> {
     let is_sharded = walk.relays.iter().any(|relay| !relay.dropped && relay.shards > 1);
     if walk.options.old_binary.is_none() || walk.runs_old_binary || is_sharded {

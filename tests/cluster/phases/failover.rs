@@ -6,6 +6,8 @@
 //! A `Deployment` has the cluster, two relays, a writer (`load`) and the destination. The `expect_*` functions record a
 //! failure and let the test continue. A member has at most one extra PostgreSQL setting, which `None` removes.
 //! `expect_within` returns `None` after a timeout. The Patroni cluster is named `shop`, and the relays' slot `orders`.
+//!
+//! `ensure(condition, message)` and the `ensure_*` methods change nothing: they return an error unless their condition holds now.
 
 use std::time::Duration;
 
@@ -111,11 +113,13 @@ pub fn standby_slots(deployment: &mut Deployment<'_>) -> Result {
     });
     let end = Instant::now() + Duration::from_secs(3);
     expect_throughout("delivery to wait for the stopped member", end, || {
-        // `first_event` is the first event that was written after the promotion.
+        // `first_event` is the first event that was written after the promotion. The result is an error as long as neither that event
+        // nor a later one has arrived.
         let delivery = deployment.destination.deliveries.first_arrival_from(promoted.first_event);
         ensure(delivery.is_err(), "an event arrived")
     });
 
+    // Take the fix that `pgoutbox check` prints about this setting, and carry it out on the new primary.
     let fix = Fix::find(&deployment.relays[0], STANDBY_SLOTS_SETTING);
     match fix.and_then(|fix| fix.apply_to_primary_config(deployment.cluster, STANDBY_SLOTS_SETTING))
     {
@@ -143,7 +147,8 @@ fn switch_over(deployment: &mut Deployment<'_>) -> Result {
     deployment.cluster.wait_for_standby()
 }
 
-/// Starts watching for the standby's promotion. Returns the index of the current primary, and the pending promotion.
+/// Starts watching for the standby's promotion, at which the writer moves to that server. Returns the index of the current primary, and
+/// a handle for [`wait_for_promotion`].
 pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     (
         deployment.cluster.primary,
@@ -151,6 +156,7 @@ pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     )
 }
 
+/// Waits until the watched standby is the primary. Returns the time of its promotion, and the first event that was written to it.
 pub fn wait_for_promotion(
     deployment: &mut Deployment<'_>,
     promotion: &Promotion,

@@ -1,5 +1,8 @@
 //! Tests polling (`source.postgres.mode: table`). This file holds the shared fixture, and functions that kill a relay while
 //! it switches from reading the tables to streaming from a slot.
+//!
+//! The relay's role and its `slot` setting have the name of the test's database. `reader.read_count(n)` waits until the Kafka topics have
+//! `n` records in total.
 
 mod backlog;
 mod crashes;
@@ -45,7 +48,8 @@ async fn kill_in_phase(phase: usize, settings: &Settings, reader: &mut Reader) {
         SWITCH_PHASES[phase..].iter().any(|words| log.contains(words)).then_some(())
     })
     .await;
-    // The phases around the slot's creation are short, so half of the later kills do not wait for further events.
+    // The phases around the slot's creation are so short that they could end during a wait for events. After the first phase, half of
+    // the kills therefore happen at once.
     let kill_immediately = phase > 0 && rand::rng().random_bool(0.5);
     let extra_events = if kill_immediately { 0 } else { rand::rng().random_range(0..100) };
     reader.read_count(reader.records().len() + extra_events);
@@ -79,8 +83,8 @@ impl PolledOutbox {
         Self { database, topics, settings }
     }
 
-    /// Waits until every existing row is processed. It checks the rows themselves instead of the server's current snapshot, because
-    /// the relay may take an hour to store progress past transactions that wrote no event.
+    /// Waits until the stored progress counts every existing row as processed. Waiting for that progress to reach the server's current
+    /// snapshot could take an hour, because the relay rarely stores its progress while no events are written.
     pub(crate) async fn wait_settled(&self) {
         // The first result column is true once the stored progress, the snapshot `published_to`, sees every row and no table is
         // pinned. The JSON in `polled` lists the pinned tables under `held`.

@@ -98,8 +98,8 @@ impl Backfill {
             return Vec::new();
         }
 
-        // `repeats_keys` is set if an old row may look unprocessed because it was rewritten. The later rows of its key must then be
-        // sent again too, so that the newest event remains the key's last record.
+        // Rewriting a table gives its rows a new `xmin`, so a delivered row can look unprocessed and be sent again. `repeats_keys` is set
+        // in that case. The later rows of its key are then sent again too, so that the newest event remains the key's last record.
         let mut rows = if target.repeats_keys {
             with_rest_of_keys(&world.server, &self.state, id)
         } else {
@@ -171,7 +171,8 @@ impl Backfill {
         {
             // The digests let a later streaming session recognize the events that were backfilled.
             process.backfilled_digests.extend(digests);
-            // Production applies only its changes to the stored state, so audit exemptions stored meanwhile must survive.
+            // `state` was cloned when the page was read, so it lacks any audit exemptions that were stored since. Production keeps them,
+            // because it applies only its changes to the stored state. The model replaces the whole state, and so must copy them.
             for (oid, stored) in &world.server.data.state.registry.tables {
                 state.edit_entry(*oid, |entry| entry.exemptions.clone_from(&stored.exemptions));
             }
@@ -179,13 +180,16 @@ impl Backfill {
             world.add_exemptions(&mut state);
             self.is_complete = state.action(self.config.source.postgres().unwrap(), &self.catalog)
                 != SessionAction::Backfill;
+            // Commit the state to the simulated database, under this session's epoch, the counter that each takeover raises.
             world.server.execute(server::Change::State(state, self.fence.epoch));
         }
     }
 }
 
-/// Builds the table's filter, as production does in SQL. It gets the copies, whose rows need not be sent again, and the last parked
-/// event of each key. If that event is older than a copy, the copy's row must be sent after all, to remain the key's last record.
+/// Builds the filter that decides which of the table's rows the backfill omits, as production does in SQL.
+///
+/// A copy's row is normally omitted, because the parked event will be delivered. The filter also learns the last event of each queue. If
+/// that event is older than a copy ahead of it, the copy's row is sent after all, so that the key's last record is not the older event.
 fn copies(server: &Server, table: TableId) -> CopyFilter {
     let will_be_read = pending_rows(server, &server.data.state, table);
     let order_value = |row: RowId| table.has_order_column().then_some(row as i64);
@@ -251,7 +255,7 @@ pub fn remove_parked_copies(
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
 
     // Go from the newest event to the oldest. An event that neither the backfill nor the slot will deliver again must
-    // stay, and so must the earlier events of its key.
+    // stay, and so must the earlier events of its key. The slot delivers the events from the checkpoint's position on.
     let mut keys_to_keep = Vec::new();
     let mut released = Vec::new();
     for event in

@@ -44,9 +44,9 @@ const INFERRED_OFFSET: i64 = -1001;
 /// One producer, and what the broker knows about it.
 #[derive(Debug, Default)]
 pub(super) struct Producer {
-    /// Only the age of a record matters, so each producer's clock starts at 0.
+    /// The simulated time. It starts at 0 for each producer, because expiry depends only on the age of records.
     now_ms: i64,
-    /// The type parameter is the content of a held event, which the model does not need.
+    /// Decides which events are sent and which are held back. It can store content with each held event, but the model needs none.
     pipelines: PartitionPipelines<()>,
     /// The batches that have no delivery report yet, oldest first.
     batches: Vec<RecordBatch>,
@@ -241,7 +241,7 @@ impl Client {
         let position = self.in_flight_index(id);
         let rejected = self.in_flight.remove(position);
         if rejected.is_written {
-            // An earlier attempt was written, which the relay will never learn.
+            // The broker stored the event in an earlier attempt, but the relay will learn only of this rejection.
             self.observations.push(Observation::Abandoned(rejected.message.event));
         }
         self.reject_as_poison(id, rejected.message);
@@ -253,6 +253,7 @@ impl Client {
         for id in &batch.ids {
             let position = self.in_flight_index(*id);
             let in_flight = &mut self.in_flight[position];
+            // This flag makes the checks tolerate the message arriving out of order. See `was_predecessor_evicted`.
             in_flight.message.follows_eviction =
                 self.producer.was_evicted && !self.producer.was_predecessor_evicted;
             if in_flight.is_written {

@@ -42,6 +42,7 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
         );
         ConfigError::invalid(NO_LOCATION, message)
     })?;
+    // The number of items is also limited for the whole file, of which this script may be only a part.
     contents.count_towards_limits(words.len())?;
 
     // A request to `…/connectors/NAME/config` has the connector's name in its URL, which is another word of the same pipeline.
@@ -54,6 +55,7 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     for word in words.iter().filter(|word| word.text.contains(['{', '\n'])) {
         let Some(body) = embedded_text(&word.text) else { continue };
         let count_before_word = contents.connectors.len();
+        // This parses the text like an imported file of its own, and appends the connectors in it to `contents.connectors`.
         contents.read_embedded(body, word.line)?;
         for candidate in contents.connectors.iter_mut().skip(count_before_word) {
             apply_script_context(
@@ -65,7 +67,8 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     }
     read_environments(contents, &words)?;
 
-    // A script that calls Kafka Connect's REST API without an inline connector may upload a file instead.
+    // A script that calls Kafka Connect's REST API without an inline connector may upload a file instead. `unreadable` collects
+    // the reasons why a connector could not be read.
     if contents.connectors.len() == count_before_script && text.contains("/connectors") {
         contents.unreadable.extend(words.windows(2).find_map(uploaded_file_error));
     }
@@ -89,7 +92,7 @@ fn name_in_url(word: &str) -> Option<&str> {
 }
 
 /// Completes a connector that was found in `word`: gives it the `name` from the command's URL unless it has one, restores
-/// `${routedByValue}`, and records the assumptions about the script's variables.
+/// `${routedByValue}`, and adds *assumptions*: notes that tell the user how the script's variables were interpreted.
 fn apply_script_context(candidate: &mut Candidate, word: &Word, name: Option<&str>) {
     if let Some(name) = name {
         // An *implied* setting is one that the import adds, and so never reports as an unused option.

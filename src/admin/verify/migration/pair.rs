@@ -160,8 +160,8 @@ impl<'p> RecordPair<'p, '_> {
     /// Returns a difference if `part` depends on an Avro schema, and the two records have different schema IDs.
     fn schema_id_difference(&self, part: Part<'_>) -> Option<Difference> {
         self.route.avro.iter().find_map(|avro| {
-            // Each `avro` describes the route's key or its value. The schema ID either precedes the data or is in a header, and
-            // `framing.split` extracts it from the configured place.
+            // Each `avro` describes the route's key or its value. The schema ID either precedes the data or is in a header.
+            // `framing.split` takes the data and that header, and returns the schema ID, if there is one, and the remaining bytes.
             let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
             let data = if avro.part == RecordPart::Key { Part::Key } else { Part::Value };
             let header = Part::Header(&schema_id_header);
@@ -220,7 +220,8 @@ impl<'p> RecordPair<'p, '_> {
                 &self.ours.event,
                 &Transaction::default(),
             );
-            // With a stand-in row, a null part matches everything, so a change that makes it null proves nothing.
+            // With a stand-in row, `matches` accepts a null part, because the deleted row may have had a NULL there. A change that merely
+            // makes our part null would therefore pass for a fix, and must be ruled out.
             event.is_some_and(|event| {
                 self.matches(part, &event) && (self.has_row || part.bytes_in(&event).is_some())
             })
@@ -237,7 +238,7 @@ impl<'p> RecordPair<'p, '_> {
     /// Infers which setting causes a difference that no change of encoding removes.
     fn infer_cause(&self, part: Part<'_>) -> Cause {
         let row = &self.ours.event;
-        // Only a real row can show which column Debezium has sent.
+        // `source_column` searches the row for the column that has Debezium's value. That is meaningful only for a real row.
         let value = if self.has_row { self.their_bytes(part) } else { None };
         match part {
             // Debezium's value starts with a schema registry ID, which the setting `schema` adds.
@@ -292,6 +293,7 @@ impl<'p> RecordPair<'p, '_> {
         }
 
         let (message, setting, fix) = match (self.ours.partition, key_difference) {
+            // Both sides choose the partition by the key's hash, so the partitions differ only because the keys do.
             (None, Some(key_difference)) if their_key_partition == Some(*partition) => (
                 "the different key selects another partition",
                 key_difference.setting.clone(),

@@ -31,7 +31,7 @@ impl Poller {
         let state = &self.feed.ledger.state;
         let holder = &self.feed.ledger.owner.holder;
         let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
-        // Two relays must not use the same status column for the same rows.
+        // Two relays must not use the same status column for the same rows. `filter` is the row filter that selects this relay's rows.
         if let Some(conflict) = relays::status_column_conflict(
             &StoredState::all(session).await?,
             &holder.slot,
@@ -44,8 +44,10 @@ impl Poller {
         }
 
         // Use the state as it was last written, because the ledger's state also counts events that are not settled yet.
-        // `reset_rows_sql` matches rows that once had another status, such as `RETRY`, and now have the configured `unsent` value. They
-        // count as processed but were never sent, so they stay unmarked for polling to find.
+        //
+        // The last condition excludes *reset* rows. Such a row had a status such as `RETRY` when the relay passed it, so it was not sent,
+        // although the stored progress counts it as processed. Its status has since changed to the configured `unsent` value, which asks
+        // for it to be sent, so it must stay unmarked for polling to find.
         let stored = self.feed.ledger.owner.state();
         let is_processed = format!(
             "{} AND {} AND NOT {}",
@@ -58,8 +60,8 @@ impl Poller {
         let oid = table.oid;
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
         self.feed.ledger.record(move |state| {
-            // Once `mark` names its status column, the table no longer follows the progress that all tables share. Its entry therefore
-            // gets a copy of the progress so far, along with the list of locked rows.
+            // Setting `entry.mark` completes the adoption. From then on, the table no longer follows the progress that all tables share,
+            // so its entry gets a copy of the progress so far. `entry.unmarked` is the stored list of locked rows.
             let progress = state.progress(oid);
             state.edit_entry(oid, |entry| {
                 entry.mark = Some(status_column.clone());
@@ -125,6 +127,7 @@ impl Poller {
         condition: &str,
     ) -> Result<(), Failure> {
         let holder = self.feed.ledger.owner.holder.clone();
+        // `mark_where` returns how many rows it has marked, so a full batch means that more may remain.
         while mark_where(session, &holder, table, status_column, condition, MAX_ROWS_PER_UPDATE)
             .await?
             == MAX_ROWS_PER_UPDATE

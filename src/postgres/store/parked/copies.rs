@@ -11,6 +11,8 @@
 //! An [`EpochHolder`] is a session's claim to own a relay, and the methods here act on that relay's events. Its *epoch* rises
 //! with each takeover, so a write that checks it has no effect once another session owns the relay.
 //! Table and column names are stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
+//!
+//! `Limits::SCAN` has the timeouts for a statement that may read a whole table, and `Limits::INHERITED` keeps those of the SQL session.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -115,7 +117,8 @@ impl EpochHolder {
             return Ok(());
         }
 
-        // This limits the removal to the copies that `kept_before` does not protect.
+        // This limits the removal to the copies that `kept_before` does not protect: those at or after that position, and those of keys
+        // for which the read will return an earlier row. If SQL cannot determine those keys, no copy is protected.
         let restriction = kept_before.zip(preceded_copies_sql(table, condition)).map_or(
             String::new(),
             |(position, ids)| {
@@ -129,7 +132,8 @@ impl EpochHolder {
         // still makes the server evaluate the whole query.
         let dry_run_test = if is_dry_run { " IS NULL" } else { "" };
         // `matched` has the table's stored events, with `is_copy` set for the copies. The window function walks each queue backwards,
-        // so `is_tail` holds for a copy if every event behind it is either a copy too, or will be streamed again.
+        // so `is_tail` holds for a copy if every event behind it is either a copy too, or will be streamed again. The first two
+        // conditions of the `DELETE` require that the table's name still has the same OID, and that this session still owns the relay.
         let sql = format!(
             "SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
@@ -166,8 +170,9 @@ impl EpochHolder {
             return Ok(filter);
         }
 
-        // This selects the last event of each key that has several parked events. If that is older than a copy ahead of it,
-        // the filter must not omit the copy's row, or the key would end on the older event.
+        // This selects the last event in each queue of several events. That event's row can be older, by the table's identity or serial
+        // column, than the row of a copy ahead of it in the queue. The filter then lets the read send the copy's row again, because the
+        // key's last delivered event would otherwise be the older one.
         let sql = format!(
             "SELECT to_json(parked) FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
                  SELECT (array_agg(ctid ORDER BY commit_lsn DESC, ordinal DESC))[1] FROM pgoutbox.parked
@@ -203,7 +208,8 @@ impl EpochHolder {
         Ok(digests)
     }
 
-    /// Visits the stored events before `position` in order. If a backfill read them, the slot may stream them again.
+    /// Visits the stored events before `position` in order, except halted ones. Some may have come from a backfill, and the slot can
+    /// stream the same rows again, so the caller needs to know these events to recognize their repeats.
     pub async fn for_each_event_before(
         &self,
         session: &SqlSession,
@@ -275,8 +281,8 @@ impl EpochHolder {
         session.execute("moving skipped events", Limits::SCAN, &sql).await
     }
 
-    /// Moves the stored events of each unknown table to the one table that has their rows. A dump keeps no OID, so only
-    /// the rows can show that a table was renamed.
+    /// Finds the events that are stored under a table name which `catalog` lacks, and gives them the name of the table that has their
+    /// rows, if exactly one does. Restoring a dump changes the OIDs, so only the rows can then show that a table was renamed.
     pub async fn detect_renamed_tables(
         &self,
         session: &SqlSession,
@@ -288,6 +294,7 @@ impl EpochHolder {
         let is_unknown = |name: &&TableName| {
             !name.schema.is_empty() && tables().all(|table| table.name != **name)
         };
+        // A candidate has no stored events under its current name, is readable, and has the columns from which events are built.
         let may_be_renamed = |table: &&Arc<Table>| {
             !stored_names.contains(&table.name) && table.may_select() && table.check_shape().is_ok()
         };

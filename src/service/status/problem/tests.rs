@@ -50,7 +50,8 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
         ["Critical Alert slot_seconds_to_full_disk", "Warning Backfill slot_lag_seconds"]
     );
 
-    // An alert without a condition is no longer past its threshold, and is not listed.
+    // `condition` describes how the metric exceeds its threshold, and is `None` once it no longer does. Such an alert is not listed, so
+    // the backfill returns to its own severity.
     for alert in &mut status.alerts {
         alert.condition = None;
     }

@@ -140,7 +140,8 @@ async fn drop_finds_undelivered_logical_messages_behind_unrelated_ones(server: S
         database.sql().run(&emit).await;
     };
 
-    // Messages with another prefix are not events, and many of them must not hide the two events that follow.
+    // Messages with another prefix are not events, and many of them must not hide the two events that follow. `drop` first examines
+    // only 1,000 changes of the slot, so 1,100 messages force it to look further.
     emit("outbox2", 1100).await;
     let stdout = run_drop_ok(&database, &settings, &["--dry-run"]).await;
     assert!(stdout.contains("drop     slot "), "{stdout}");

@@ -33,7 +33,7 @@ async fn queues(fixture: &Fixture) -> Vec<String> {
 
 async fn rerouting_covers_every_page_and_writes_only_changed_rows(server: Server) {
     let fixture = Fixture::new(server).await;
-    // Rerouting takes several pages for this many events. Their key has a backslash, which tests its escaping.
+    // Rerouting reads pages of 1,000 events, so these need three pages. Their key has a backslash, which tests its escaping.
     let events: Vec<_> = (0..2100).map(|n| fixture.event(place_at(1, n), Some("a\\b"))).collect();
     fixture.park(&events).await;
     // This closure returns the rows' `xmin`s, which stay the same if the second run rewrites nothing.
@@ -59,7 +59,8 @@ async fn tables_can_swap_names(server: Server) {
         parked::rename_tables(&fixture.session, &fixture.holder, &swap).await.unwrap();
         fixture.park(&[fixture.event(place_at(commit, 0), Some("a"))]).await;
     }
-    // The first event was renamed twice, the second once, and the third not at all.
+    // Each event was parked under `outbox`. The names were then swapped twice for the first event, once for the second, and never for
+    // the third, so only the second event is now under `other`.
     assert_eq!(queues(&fixture).await, ["outbox 2", "other 1"]);
 }
 
@@ -81,8 +82,9 @@ async fn a_row_is_needed_after_its_id_column_is_renamed(server: Server) {
         .sql()
         .run("CREATE TABLE renamed AS SELECT unnest(ARRAY['a  ', 'b  ']) AS event_id")
         .await;
-    // The event was parked while the ID column was still named `id`. Its ID `a` lacks the trailing spaces of the column's value, so
-    // only the stored value can identify the row. `Omitted` stands for a payload of that many bytes that was not stored.
+    // The event was parked while the ID column was still named `id`. The event ID `a` lacks the trailing spaces that the column's value
+    // has, so it does not match the outbox row. Retention must instead use the column value that was stored with the event.
+    // `Omitted` stands for a payload of that many bytes that was not stored.
     let row = fixture.row(
         "public",
         "outbox",

@@ -86,6 +86,7 @@ async fn an_untranslatable_row_halts_a_backfill_until_the_printed_fix_skips_it(s
     )
     .await;
 
+    // The slot is named after the database. After its loss, `recover` requests a backfill of the three rows.
     sql.value("SELECT pg_drop_replication_slot(current_database())").await;
     fixture.apply_fix("`pgoutbox recover`").await;
     let mut relay = Relay::start(&fixture.settings);

@@ -2,6 +2,8 @@
 //!
 //! The fixture has an initialized outbox and a topic with one partition, and writes events by their numbers. A [`Workload`]
 //! runs concurrent writers and returns the *history* of their commits, with which `judge_topics` compares the records.
+//! `read_all_committed` reads the topics until every event of a history has arrived, and `read_count(n)` until there are `n` records in
+//! total. `deduplicated_texts` returns the records' payloads without duplicates.
 //!
 //! `wait_metric` waits until the metric with the given name and labels has the given value. The relay's Kafka sink is named
 //! `events`. The strings passed when a fixture, a database or topics are created only become part of their names.
@@ -71,6 +73,7 @@ async fn postgres_restarts_and_crashes_under_load_lose_nothing(server: Server) {
     let mut workload = Workload { transactions: 40, big: 300, ..Workload::default() };
     let mut history = workload.run(&fixture.database).await;
 
+    // `fast` and `immediate` are PostgreSQL's shutdown modes, and `crash` kills the server. Each causes at least one reconnect.
     for mode in ["fast", "crash", "immediate"] {
         relay.wait_state("streaming").await;
         read_all_committed(&history, &mut reader);
@@ -165,7 +168,7 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
 #[cfg(feature = "sabotage")]
 async fn a_producer_that_has_forgotten_its_brokers_is_replaced(server: Server) {
     let fixture = Fixture::new(server, "forgotten").await;
-    // The second sink lets the relay start although its Kafka sink cannot connect.
+    // A relay with a single sink does not start until that sink connects. With a second sink, it starts although Kafka cannot connect.
     let settings = fixture.settings.clone().with("sinks.other", serde_json::json!({"stdout": {}}));
     let environment = [("PGOUTBOX_SABOTAGE", "forget_brokers")];
     let _relay = Relay::start_with(&settings, /* arguments */ &[], &environment);

@@ -1,7 +1,8 @@
 //! Starts a RabbitMQ sink, and builds events for the sink tests. A [`SinkDriver`] takes the relay's place: it sends the
 //! events and collects their outcomes, and here drops poison events.
 //!
-//! In each function, `exchanges` are those that the sink knows at its start, as if routes named them literally.
+//! In each function, `exchanges` are those whose existence the sink checks at its start. A relay passes the exchanges that its routes
+//! name without placeholders.
 
 use std::time::Duration;
 
@@ -74,6 +75,7 @@ async fn start_driver(
     .await
 }
 
+/// Builds an event for `exchange`. Events with the same number as `ordering_key` stay in order, and `None` means that the event has no key.
 pub(crate) fn event(
     exchange: &str,
     routing_key: &str,
