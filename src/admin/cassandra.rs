@@ -2,6 +2,9 @@
 //!
 //! A Cassandra outbox divides its rows by topic, partition number and *bucket*, a period of time. A row's *offset* is its
 //! time-based UUID. A *group* is a relay with all its shards, like a consumer group.
+//!
+//! This file has `init`, `check`, `clean` and `drop`, and each submodule serves the command of its name. `WrittenRows` stands for the rows
+//! that were written before `pgoutbox wait` began, and whose delivery that command waits for.
 
 mod parked;
 mod resend;
@@ -99,7 +102,7 @@ pub(super) async fn check(
     // The checks list some of the buckets, and return the *head* of each: the location of its first listed row.
     let (checks, bucket_heads) = connection.all_checks(config).await;
     let mut findings: Vec<Finding> = checks.into_iter().map(finding).collect();
-    // `keep` is the retention period. Its absence is only a note, because something else may delete the rows.
+    // `keep` is the retention period. Without one, the finding is `ok` rather than a warning, because something else may delete the rows.
     if cassandra.keep.is_none() {
         let subject = format!("table `{}.{}`", cassandra.keyspace, cassandra.table);
         let message = "has no `retention`, so it grows forever unless its rows have a TTL or something else deletes them";
@@ -213,7 +216,7 @@ impl GroupDrop {
                 // This field is the statement to execute. It is empty, because `Teardown::execute` does the deletion.
                 String::new(),
             ));
-            // The lock table is where consumer groups commit their offsets.
+            // Groups commit their offsets to the table that `lock_table` names. These are kept for any other consumer of the same group.
             steps.push(DropStep::Keep(
                 format!("its offsets in {}", cassandra.lock_table),
                 reason_to_keep.to_owned(),

@@ -27,8 +27,8 @@ pub struct Refusal {
     pub attempts: u32,
     pub first_failed_at: Timestamp,
     pub last_failed_at: Timestamp,
-    /// This is set if the event has become a dead letter that is not delivered yet. The other fields then describe the
-    /// failures of the dead-letter destination.
+    /// This is set if the event's route has made it a dead letter, which must still be sent to the route's dead-letter destination. The
+    /// other fields then describe the failures of that destination, and this one has the original failure.
     pub letter: Option<Box<PendingDeadLetter>>,
 }
 
@@ -157,8 +157,8 @@ pub struct ParkedFilter {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     pub all: bool,
-    /// The events in the relay's memory that `ids` and `table` select. This is not a condition. The store cannot see these
-    /// events, so the core lists them here, for the store's check that an ID does not match events of several tables.
+    /// The events in the relay's memory that `ids` and `table` select. This field is not a condition. The store refuses a command whose
+    /// ID is ambiguous because it matches events of several tables. It cannot see the events in memory, so the core lists them here.
     #[serde(skip)]
     pub held: Vec<EventName>,
 }

@@ -36,10 +36,11 @@ pub enum Change {
 /// Where a source has read a transaction's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFrom {
-    /// The replication stream, which can deliver a transaction before queries see it.
+    /// The replication stream, which can deliver a transaction before queries see it, for example while its commit waits for a
+    /// synchronous standby. A resend must wait until such a transaction is visible, or it would miss the newest rows.
     Stream,
-    /// A table, by polling or a backfill, so queries already see the rows. The transaction ID may be the value of a column
-    /// that was written on another server, so the relay must not wait for that ID to become visible.
+    /// A table, by polling or a backfill, so queries already see the rows. The relay must not wait for this transaction to become
+    /// visible: its ID may come from a row that was restored from another server, and may never occur on this one.
     Table,
 }
 
@@ -103,7 +104,8 @@ pub trait Source {
     /// to cancel.
     async fn ended(&mut self) -> Failure;
 
-    /// Prepares a clean stop. Returns the position of a final [`Change::Progress`], if one is still to come.
+    /// Begins a clean stop, which `finish` completes. The source may still send one last [`Change::Progress`]. If so, this returns its
+    /// position, so that the relay can wait for that change and confirm it before finishing.
     async fn close(&mut self) -> Option<Position>;
 
     /// Stores the confirmed position and disconnects. After an error, the position may not be stored.

@@ -24,7 +24,7 @@ use crate::store::{Lease, is_write};
 use crate::world::World;
 
 pub struct Worker {
-    /// The session's right to write to the store, which ends when another session opens it.
+    /// The session's right to write to the store. It ends when another session opens the store.
     pub lease: Lease,
     pub jobs: VecDeque<StoreJob>,
     /// The answers that the core has not taken yet.
@@ -48,6 +48,7 @@ impl Worker {
         // Reduce the job to the part that succeeds, and collect the places of the events that will not be stored.
         let mut missing_places = Vec::new();
         match (execution, &mut job) {
+            // A load names the first event of each key to read, and limits the number of events.
             (Execution::Partial, StoreJob::Load(queue_heads, limit)) => {
                 queue_heads.truncate(1);
                 *limit = 1;
@@ -81,8 +82,8 @@ impl Worker {
             execution == Execution::Uncertain && is_write(&job),
         );
 
-        // The answer to a skip warns the operator if a broker may already have the events. Here that answer is lost, so the operator
-        // may retry events that were delivered, and the checks must tolerate their duplicates.
+        // When an operator skips events, the answer warns if a broker may already have them. Here the skip succeeds but its answer is lost.
+        // Without that warning, the operator may later retry the skipped events, so the checks must tolerate duplicates of them.
         if let (Execution::Uncertain, StoreJob::ApplyRequest(ParkedRequest::Skip { filter, .. })) =
             (execution, &job)
         {

@@ -1,4 +1,5 @@
-//! Converts the errors of the Cassandra driver to [`Failure`]s for the client, each with a class and a fix.
+//! Converts the errors of the Cassandra driver to [`Failure`]s for the client, each with a class and a fix. The class is *transient*
+//! if a retry may succeed, and *fixable* if an operator must change something first.
 //!
 //! A failure that callers must recognize also gets one of the codes below, which `Failure::error_code` returns.
 

@@ -48,7 +48,8 @@ impl Feed {
 
     /// Returns whether the row's event was skipped or is a dead letter.
     pub(super) fn is_abandoned(&self, topic: &str, row: &Row) -> bool {
-        // `abandoned` holds the UUIDs as they are stored, whereas a scan adjusts them for sorting. `convert` undoes that adjustment.
+        // A scan transforms each UUID so that offsets compare in the order of Cassandra's column. `abandoned` holds the original UUIDs,
+        // and `convert`, which is its own inverse, restores the original.
         let offset = self.outbox.offset_order.convert(row.id.offset);
         self.abandoned.contains(topic, RowId { offset, ..row.id })
     }
@@ -88,15 +89,16 @@ impl Feed {
                 None => self.window.wait_for_room(bytes).await,
             }
         };
-        // A closed channel means that the session is ending. This page will never be confirmed, so wait to be canceled.
+        // A closed channel means that the session is ending, and will cancel this task. Wait for that instead of returning, because the
+        // caller would take the rows as sent.
         if self.batches.send(Batch { changes, share: reservation }).await.is_err() {
             std::future::pending::<()>().await;
         }
         count
     }
 
-    /// Queues the current progress and the IDs in `sent`, to be stored once all pages so far are settled. `has_late` says
-    /// whether `sent` includes late rows, which a sweep has found behind the cursor.
+    /// Queues the current progress and the row IDs in `sent`, to be stored once all pages so far are settled. The stored IDs tell sweeps
+    /// and retention that those rows are processed. `has_late` says whether `sent` includes rows that a sweep has found behind the cursor.
     pub(super) fn queue_progress(&self, sent: SentRows, has_late: bool) {
         self.ledger.lock().push(LedgerEntry {
             progress: self.progress.clone(),

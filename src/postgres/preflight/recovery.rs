@@ -28,8 +28,8 @@ pub fn is_invalidated(view: &RelayView) -> bool {
         && view.slot.as_ref().is_some_and(SlotInfo::is_lost)
 }
 
-/// Returns a cause and its fix if a backfill of `table` would be incomplete or unordered, or could not run before the new
-/// slot is created. `role` is the relay's database role.
+/// Returns a cause and its fix if `table` cannot be recovered automatically. Until its new slot exists, the relay polls the table. That
+/// needs read access, a transaction ID column, and an identity column that follows the insertion order. `role` is the relay's database role.
 pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
@@ -75,8 +75,10 @@ pub async fn obstacle(
     settings: &Settings,
     view: &RelayView,
 ) -> Result<Option<String>, Failure> {
+    // The members are the relays that form this relay's set of shards.
     let shards = Members::read(session, view.stored.set_name()).await?;
     let unfinished_reshard = shards.status().and_then(|status| status.unfinished_reshard());
+    // This asks the other configured hosts whether they are primaries too. A `StandbySlot` is the result for one such host.
     let second_primary =
         other_primaries(session, settings).await?.iter().find_map(StandbySlot::split_brain);
     if let Some(advice) = second_primary.or(unfinished_reshard) {

@@ -3,6 +3,8 @@
 //! Each line has a label, a text and a *tone*, which is the severity that determines its color. `status.monitor` is the
 //! latest report of the task that samples the database. A *problem* is an entry of `status.problems`, the ranked list of what is
 //! wrong. Problems are printed near the top with their cause and fix, so later lines do not repeat them.
+//!
+//! The submodules build the lines about parked events and about the slot. An empty label continues the line above.
 
 mod parked;
 mod slot;
@@ -28,6 +30,7 @@ pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
     // These are the gaps that no running backfill is closing, the most urgent first.
     let ranked = RankedGaps::outside_backfill(&status.monitor);
     lines.push(state_line(status, &ranked));
+    // `holder` describes the active instance, for which this one is standing by.
     if let State::Standby { holder } = &status.relay.state {
         lines.push(StatusLine::new("holder", holder).with_tone(Tone::Good));
     }
@@ -180,9 +183,10 @@ fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
 
     let wal_end = monitor.wal_position;
     let position = match monitor.unsent_events {
-        // A polling relay must have no unprocessed rows. It must also be active, or it would not know what is parked.
+        // A polling relay is caught up if it has no unprocessed rows. Its state must be `Streaming`, which also stands for active polling,
+        // because only the active instance knows whether events are parked.
         Some(0) if matches!(relay.state, State::Streaming) => String::new(),
-        // A relay that reads the WAL has no row count, and must have confirmed the sampled end of the WAL.
+        // A relay that reads the WAL has no row count, and must have confirmed the sampled end of the WAL. Zero means that it is unknown.
         None if Lsn::ZERO < wal_end && wal_end <= relay.confirmed.lsn() => format!(" ({wal_end})"),
         _ => return None,
     };
@@ -217,6 +221,7 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
 
 fn sink_lines(sink: &SinkStatus) -> Vec<StatusLine> {
     let SinkStatus { name, connected, blocked, delivered, open_breakers, .. } = sink;
+    // `blocked` lists the destinations that accept no events, each with the reason.
     let (connection, tone) = match (connected, blocked.is_empty()) {
         (true, true) => ("connected", Tone::Plain),
         (true, false) => ("connected, blocked", Tone::Warning),

@@ -32,6 +32,7 @@ async fn assert_start_fails_with(fixture: &OutageFixture, message: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_replicas_recover_once_and_keep_parked_events_in_order() {
     let mut fixture = create_fixture(Server::Newest).await;
+    // With `on_halt: exit`, a halt of either instance would fail the test. At most 20 of the 60 events below can be parked.
     let settings = fixture.settings.clone().with("on_halt", "exit").with("parking.max_events", 20);
     let mut relays =
         [Relay::streaming(&settings).await, Relay::start(&settings.clone().with_free_http_port())];
@@ -114,7 +115,8 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     fixture.sink.stop().await;
     fixture.write(10, 2, 0).await;
     fixture.invalidate_slot().await;
-    // The second sink lets the relay start while Kafka is unreachable.
+    // A relay with a single sink does not start until that sink connects, so this adds a second one. Replication starts only after the
+    // backfill has ended.
     let mut relay =
         Relay::start(&fixture.settings.clone().with("sinks.out", json!({"stdout": {}})));
     relay.wait_for_log(&["replication started"]).await;
@@ -151,8 +153,9 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
     })
     .await;
 
-    // Deliver one event of key 1, which the backfill will repeat. That duplicate must not follow the key's newer, parked event, so
-    // the relay will have to discard the parked event and backfill its row too.
+    // Deliver event 1, of key 1. The saved progress does not cover it, so the backfill will send it again. That duplicate would wait
+    // behind the key's newer event, which is parked below, and so arrive last. To prevent this, the relay will have to discard the parked
+    // event and backfill its row too.
     fixture.write(1, 2, 0).await;
     fixture.verify().await;
 
@@ -168,6 +171,7 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
         ))
         .await;
     }
+    // This writes no event, but enough WAL to make the relay park the eight waiting ones.
     fixture.write(0, 1, OVER_BUDGET_BYTES).await;
     wait_until("parked events", async || (fixture.parked_count().await == 8).then_some(())).await;
     relay.terminate().await;
@@ -178,6 +182,7 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpr
         "UPDATE pgoutbox.relay SET epoch = txid_current(), polled = jsonb_set(polled::jsonb, '{{progress}}', (TABLE earlier)) WHERE {is_state_row}"
     ))
     .await;
+    // These ten events of key 0 can only come from the backfill, and must follow the key's parked events.
     fixture.write(10, 1, 0).await;
     fixture.invalidate_slot().await;
     let lost_at = sql.value("SELECT now()").await.unwrap();

@@ -1,5 +1,14 @@
 //! Tests how a row becomes a record: its column types, its nulls and its destination. This file has the fixture that
 //! the submodules share.
+//!
+//! | Module | Tests |
+//! |---|---|
+//! | `idle_topics` | Where events go after the Kafka sink has stopped monitoring their idle topic |
+//! | `members` | Events without a key, and payloads and headers that come from members of a JSON column |
+//! | `messages` | That a payload arrives unchanged, and that a route can set the partition, timestamp and CloudEvents attributes |
+//! | `routes` | How routes choose the topic, key and headers, and what happens if none matches |
+//! | `types` | That streaming, resending and polling encode each PostgreSQL type in the same way |
+//! | `values` | How column values, including NULL, become a record's key, value and headers |
 
 mod idle_topics;
 mod members;
@@ -41,6 +50,7 @@ impl Fixture {
     async fn insert_and_read(&self, insert: &str, count: usize) -> Vec<Record> {
         self.database.sql().run(insert).await;
         let mut reader = Reader::new(&self.topics);
+        // Wait for the expected number of records, and then read to the end of the topics to detect any extra ones.
         reader.read_count(count);
         let mut records = reader.read_to_end().to_vec();
         assert_eq!(records.len(), count, "{records:?}");

@@ -1,6 +1,7 @@
 //! Tests the relay's built-in alerts with a real Alertmanager. Each alert must fire, name its cause, and be resolved.
 //!
 //! The tests use the default rules with lower thresholds and shorter delays. This file has their shared helpers.
+//! `kafka`, `rabbitmq` and `slot` test the alerts about those subjects, and `receivers` tests how alerts reach Alertmanager or a webhook.
 
 mod kafka;
 mod rabbitmq;

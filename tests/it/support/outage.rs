@@ -59,6 +59,7 @@ impl OutageSink {
     }
 
     pub(crate) async fn webhook() -> Self {
+        // The receiver runs behind nginx, which needs no extra configuration here.
         let nginx_directives = "";
         Self::Webhook(WebhookServer::start(nginx_directives).await)
     }

@@ -165,6 +165,7 @@ impl Relay {
     /// The events that a stdout sink has printed so far.
     pub(crate) fn printed(&self) -> Vec<Value> {
         let lines = self.lines.lock().unwrap();
+        // The sink prints each event as a JSON object whose first member is `id`, which tells it apart from a log line.
         let events = lines.iter().filter(|line| line.starts_with("{\"id\":"));
         events.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
@@ -190,6 +191,7 @@ impl Relay {
             let new_lines = &lines[searched..];
             searched = lines.len();
             let found = new_lines.iter().find(|line| words.iter().all(|word| line.contains(word)));
+            // The line count serves as the progress, so the wait continues while the log grows.
             found.cloned().ok_or(lines.len())
         })
         .await

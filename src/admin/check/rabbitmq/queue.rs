@@ -78,9 +78,10 @@ const MESSAGES_EXPIRE: LossRisk = loss_risk(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
-/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream discards duplicates by their sequence numbers.
-/// After a leader change, the broker resends unconfirmed messages with the channel's numbers, which also count the messages to
-/// other queues. Later messages then have lower numbers, so the stream discards them as duplicates.
+/// A bug in RabbitMQ before 4.0 (rabbitmq-server pull request 12236). A stream takes a message for a duplicate unless its sequence number
+/// is the highest so far. After a leader change, the broker resends unconfirmed messages with numbers from the wrong counter: that of the
+/// channel, which is higher because it also counts the messages to other queues. New messages use the stream's own counter again, so the
+/// stream discards them.
 const STREAM_LEADER_CHANGE: LossRisk = loss_risk(
     "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
@@ -161,8 +162,9 @@ impl Queue {
 
     /// Returns how often a message can be redelivered before it is dropped, or `None` if that is unlimited.
     fn delivery_limit(&self) -> Option<i64> {
+        // Only RabbitMQ 4.0 and later have a default limit, so the last two arms use its presence to tell the versions apart.
         match (self.default_delivery_limit, self.configured_delivery_limits().min()) {
-            // Without a configured limit, the default applies. Otherwise the default only shows the version: it is `None` before 4.0.
+            // Without a configured limit, the default applies.
             (default, None) => default,
             // Before RabbitMQ 4.0, a negative limit acts like 0.
             (None, Some(limit)) => Some(limit.max(0)),

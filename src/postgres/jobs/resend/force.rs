@@ -6,7 +6,7 @@
 //!
 //! The job's *layout* describes the table that the cursor refers to. Older versions of pgoutbox do not maintain it, and may
 //! send keys beyond `started`. After such a version has run the job, the layout is absent or marked as *lagging*, and the end of
-//! the open range is unknown.
+//! the open range is unknown. `job.current_layout()` returns `None` for a layout that is absent or that such a version has left outdated.
 //!
 //! In rows, keys and the cursor, the field `key` is the hash of the ordering key, and `place` is a row's position among those of its key.
 
@@ -35,6 +35,7 @@ pub async fn force_cancel(
     config: &Config<PostgresConfig>,
     slot: &str,
 ) -> Result<(), Failure> {
+    // This identifier is stored with each table OID, because a restore into another database changes the OIDs.
     let database = incomplete::database_id(session).await?;
     let mut router = Router::new(config);
     let read_canceled_job = async || {
@@ -49,7 +50,8 @@ pub async fn force_cancel(
             match ResendTable::of_job(session, config, &mut router, &job_before_lock, &database)
                 .await
             {
-                // The stored layout is enough to record the table, even if the table cannot be described now.
+                // `of_job` reads the descriptions of the outbox tables from the catalog. Its failure is tolerated if the job has an
+                // accurate layout, which is enough to record the whole table as incomplete.
                 Err(_) if job_before_lock.current_layout().is_some_and(|it| !it.is_lagging) => {
                     Vec::new()
                 }
@@ -77,6 +79,7 @@ pub async fn force_cancel(
             job.progress.stopped += entries.len() as u64;
             job.progress.ended_at = Some(Timestamp::now());
             resend_job::save(session, slot, &job).await?;
+            // All shards of a set share one list of incomplete keys.
             let set = config.source.sharding.set_name.as_deref().unwrap_or(slot);
             let additions = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Add));
             incomplete::apply_edits(session, set, &additions).await?;
@@ -127,9 +130,11 @@ async fn incomplete_key_entries(
     let cursor = job.progress.cursor.as_ref()?;
     let table = tables.iter().find(|it| it.layout() == *stored_table)?;
 
+    // Read the next batch of keys from the cursor on, and keep those that the relay has reserved.
     let mut keys = table.next_keys(session, router, cursor).await.ok()?;
     keys.retain(|it| it.key <= *last_reserved_key);
     let (rows, has_all_rows) = table.list_rows(session, &keys).await.ok()?;
+    // Both the listing of rows and the stored list of incomplete keys have a size limit.
     if !has_all_rows || keys.len() > MAX_ENTRIES {
         return None;
     }

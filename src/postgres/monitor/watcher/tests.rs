@@ -216,6 +216,7 @@ fn forecast(budget: Option<BudgetStatus>, change: impl Fn(&mut ServerSample)) ->
 /// The slots are lost at 100 MiB, long before they could fill the volume. No such limit applies to WAL that waits for the archiver.
 #[test]
 fn the_slot_limit_bounds_slots_but_not_the_archiver() {
+    // `file` is the WAL file that the archiver tried last. If that attempt failed, it still needs this file, and otherwise the next one.
     let with_last_archive_attempt = |file: &str, has_failed| {
         let archiver = json!({"file": file, "has_failed": has_failed, "segment_size": 16 * MIB});
         forecast(None, |sample| {
@@ -223,7 +224,8 @@ fn the_slot_limit_bounds_slots_but_not_the_archiver() {
             sample.oldest_other_slot = Some(("other".to_owned(), Lsn::new(SLOT_LSN)));
         })
     };
-    // The WAL ends in segment 0x43, so an archiver that has finished 0x42 keeps up.
+    // The WAL ends 50 MiB after the start of segment 0x40. With 16 MiB per segment, that is in segment 0x43,
+    // so an archiver that has finished 0x42 keeps up.
     let healthy = with_last_archive_attempt("000000010000000000000042", false);
     assert_eq!((healthy.seconds_to_exhaustion, healthy.seconds_to_full_disk), (Some(50.0), None));
 
@@ -270,7 +272,7 @@ fn parking_extends_the_forecast_only_if_it_can_release_the_wal() {
         Some(50.0),
         "the limit is reached first"
     );
-    // Parking cannot release WAL that a long transaction or another slot holds.
+    // Parking cannot release WAL that another slot or a long transaction holds. A transaction counts as long from an age of 60 s.
     let held = without_slot_limit(|sample| {
         sample.report.holding.push(HoldingTransaction { age_seconds: 90.0, ..Default::default() });
     });

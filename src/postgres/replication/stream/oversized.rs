@@ -68,6 +68,7 @@ impl OversizedMessageReader {
             Some(columns) if columns > 0 && self.bytes_to_skip == 0 => {
                 VALUE_HEADER_BYTES + MAX_KEPT_VALUE_BYTES
             }
+            // Discarding makes progress with any number of bytes.
             Some(_) => 1,
         };
         wanted.min(self.remaining_bytes).max(1)
@@ -90,6 +91,7 @@ impl OversizedMessageReader {
             return Ok((used, None));
         }
 
+        // The message has ended. It is malformed if a column, or the rest of a skipped value, is still expected.
         let frame = match (self.remaining_columns, self.bytes_to_skip) {
             (Some(0), 0) if self.shortened.is_empty() => Frame::Other,
             (Some(0), 0) => Frame::Data(self.shortened.split().freeze()),
@@ -137,6 +139,7 @@ impl OversizedMessageReader {
                 self.remaining_columns = Some(u16::from_be_bytes([count_high, count_low]));
                 *rest = values;
             }
+            // `M` is a logical message. Waiting for its longest possible header is safe, because an oversized message is longer still.
             [b'M', ..] if message.len() < MAX_LOGICAL_HEADER_BYTES => return Ok(false),
             [b'M', ..] => {
                 if let Some(shortened) = shorten_logical_message(message) {

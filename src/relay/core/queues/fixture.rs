@@ -37,6 +37,7 @@ impl ParkedKey {
         };
         let first = Place { commit_lsn: Lsn::new(1), ordinal: 0 };
         let ordering_key = Some(1);
+        // The place is used only for an event without an ordering key, which forms a queue of its own.
         let queue = QueueId::new(sink, ordering_key, first);
 
         // The limits are zero, which is enough because the tests park no further events.
@@ -66,6 +67,7 @@ pub fn placeholder_row(tuple: Tuple) -> OutboxEvent {
         schema: "public".to_owned(),
         table: "outbox".to_owned(),
         columns: Vec::new(),
+        // None of the five roles has a column.
         roles: [const { RoleSource::Missing }; 5],
         created_at: None,
         receipt_time: None,

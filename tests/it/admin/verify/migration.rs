@@ -145,6 +145,8 @@ async fn equal_records_pass_and_nothing_is_created(server: Server) {
 async fn each_difference_names_a_fix_that_removes_it(server: Server) {
     let fixture = Fixture::with_events(server, 7).await;
     fixture.produce(encode_as_json).await;
+    // Unlike the fixture's settings, these send the header `eventType`. All seven records differ in each way listed below. That includes
+    // the partition, because the quoted key has another hash.
     let settings = Settings::new(&fixture.database, &fixture.topics);
     let (passed, report) = verify_migration(&settings, &[]);
     let expected = [
@@ -166,7 +168,8 @@ async fn each_difference_names_a_fix_that_removes_it(server: Server) {
 
     let text = verify_as_text(&settings, &["--migration"]);
     assert!(text.contains("fix: set `routes[0].converters.key` to `json`"), "{text}");
-    // Neither form of the report reveals a key, a header value or a payload.
+    // Neither form of the report reveals a key, a header value or a payload. The last two texts are the payload's member name `n`, with
+    // and without JSON escaping.
     for content in ["private-key", "happened", "n\\\"", "\"n\""] {
         assert!(!format!("{text}{report}").contains(content), "{content} in {text}{report}");
     }

@@ -10,7 +10,8 @@
 //!
 //! `scenarios!` runs each listed function as a test, with a new fixture on which `init` has not run. `expect_first_deliveries`
 //! waits for the last of the given events, and requires exactly those events in that order, ignoring duplicates.
-//! `delivered_numbers` includes the duplicates. `throttled_settings` limits the relay to 20 events per second. `UNPUBLISH_OUTBOX`
+//! `delivered_numbers` includes the duplicates. `throttled_settings` limits the relay to 20 events per second and five per page.
+//! `UNPUBLISH_OUTBOX`
 //! removes the outbox from the publication, and `PUBLISH_OUTBOX` adds it again. The connection on which the relay reads tables
 //! has the application name `pgoutbox:orders`.
 
@@ -55,7 +56,8 @@ async fn request_backfill(fixture: &Fixture, rows: u32, condition: &str) {
 async fn a_backfill_scans_its_table_a_few_times(mut fixture: Fixture) -> ScenarioResult {
     fixture.set_source_option("window", json!({"events": 20}));
     fixture.settings = fixture.settings.clone().with("monitor.interval", "10m");
-    // Neither a forward nor a backward scan of this index gives `ORDER BY seq`, which puts NULLs last.
+    // The backfill must not mistake this index for one that can serve its pages. Neither a forward nor a backward scan of it gives
+    // `ORDER BY seq`, which is ascending with NULLs last.
     fixture.run_sql("CREATE INDEX ON outbox (seq DESC NULLS LAST)").await;
     request_backfill(&fixture, 1000, "true").await;
     let scans = statistic_after_backfill(&fixture, "seq_scan + idx_scan").await?;
@@ -63,6 +65,7 @@ async fn a_backfill_scans_its_table_a_few_times(mut fixture: Fixture) -> Scenari
     if scans < 25 { Ok(()) } else { Err(format!("{scans} scans for 50 pages")) }
 }
 
+/// Without autovacuum, the table is never analyzed, so the planner has no statistics on its 1,000 rows.
 async fn stale_statistics_do_not_make_each_page_read_all_remaining_rows(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -154,8 +157,8 @@ async fn a_larger_round_causes_no_more_scans(mut fixture: Fixture) -> ScenarioRe
     compare_scans_of_two_gaps(fixture).await
 }
 
-/// Initializes polling, and drops the index on `xid`. This is realistic, because a relay in WAL mode also polls without
-/// that index until its new slot exists.
+/// Initializes polling, and drops the index on `xid` that `init` creates for it. This case occurs in practice: a relay that reads the WAL
+/// does not need that index, but polls its tables while it waits for a new slot to be created.
 async fn poll_without_index(fixture: &mut Fixture) {
     fixture.set_source_option("mode", "table");
     fixture.admin_command(&["init"]);
@@ -168,6 +171,7 @@ async fn compare_scans_of_two_gaps(mut fixture: Fixture) -> ScenarioResult {
     const TOLERATED_SCANS: u32 = 5;
 
     fixture.set_source_option("window", json!({"events": 20}));
+    // Without receipts there is no audit, whose scans would distort the count.
     fixture.set_source_option("receipts", "off");
     fixture.settings = fixture.settings.clone().with("monitor.interval", "10m");
     let small = scans_for_gap(&fixture, 1..=100).await?;

@@ -55,6 +55,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
 
     // The halted relay keeps its replication connection, and confirms nothing past the fifth event.
     database.wait_confirmed(fifth_event_end).await;
+    // The assertion is repeated until the relay has sent this many status updates. The short `wal_sender_timeout` makes them frequent.
     let status_updates = 4;
     database
         .check_during_status_updates(status_updates, async |_| {

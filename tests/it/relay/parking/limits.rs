@@ -88,7 +88,8 @@ async fn a_disk_that_is_full_keeps_events_in_memory_and_is_named(server: Server)
     .await;
 }
 
-/// Returns settings with a small window. Held events soon fill half of it, and are then parked immediately.
+/// Returns settings with a window of 40 events. The relay parks held events without its usual delay once they fill half of the window,
+/// so the tests need not wait.
 fn settings_with_small_window(fixture: &Fixture) -> Settings {
     fixture.settings.clone().with("source.postgres.window", json!({"events": 40}))
 }
