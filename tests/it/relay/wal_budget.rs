@@ -13,7 +13,7 @@
 //! `fixture.verify()` waits for all events, checks their order, and returns the number of duplicates.
 //!
 //! `fixture.sink.stop()` begins an outage of the sink, and `start()` ends it. `halting` sets `refused: halt` on the routes, and
-//! `with_short_waits` makes the relay park and retry within seconds. The fixture's sink is named `events`.
+//! `with_short_waits` makes the relay park and retry within seconds. The fixture's Kafka sink is named `events`.
 
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 //!
 //! The tracker works in *checks*, which are fixed sequences of queries. It issues one [`Query`] at a time, and the driver
 //! answers with the corresponding [`Response`]. A [`Catalog`] describes the relay's outbox tables, and a [`WalSnapshot`] pairs a
-//! transaction snapshot with the end of the WAL at that time.
+//! transaction snapshot with the end of the WAL, read after that snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
