@@ -64,7 +64,7 @@ pub async fn check(
 
     for table in catalog.tables.values() {
         // `table.filter` is the publication's current row filter. The filter in the table's stored `entry` takes precedence, so that
-        // changing or dropping the publication does not silently change which rows are sent.
+        // dropping the publication does not silently change which rows are sent.
         let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
         let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
         for mut finding in check_table(context, router, table, filter, &relays).await? {

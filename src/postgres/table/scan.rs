@@ -5,7 +5,7 @@
 //! blocks, so it fails the scan.
 //!
 //! A *file* is the heap of a plain table, a partition or an inheritance child. The submodule `files` describes each as a [`TableFile`],
-//! whose [`FileVersion`] changes with a rewrite. A [`Condition`] is a boolean SQL expression.
+//! whose [`FileVersion`] changes soon after any write to the file. A [`Condition`] is a boolean SQL expression.
 
 mod files;
 
