@@ -29,7 +29,7 @@ pub fn is_invalidated(view: &RelayView) -> bool {
 }
 
 /// Returns a cause and its fix if `table` cannot be recovered automatically. Until its new slot exists, the relay polls the table. That
-/// needs read access, a transaction ID column, and an identity column that follows the insertion order. `role` is the relay's database role.
+/// needs read access, a transaction ID column, and an identity column in insertion order. `role` is the relay's database role.
 pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
