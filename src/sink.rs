@@ -115,7 +115,7 @@ pub enum Report {
     /// must enqueue again, in order and at this pace, every delivery that was neither acknowledged nor rejected. If there is
     /// none, only the pace changes. With [`LaneLimit::SlowStart`], each lane starts again with one event in flight.
     ///
-    /// The broker may have those deliveries, unless [`Report::Withdrawn`] named them.
+    /// The broker may already have stored the deliveries that were given up, unless a preceding [`Report::Withdrawn`] named them.
     Reset(Pace),
     /// The broker does not have these deliveries, and will never receive them. A reset follows.
     Withdrawn(Vec<DeliveryId>),
@@ -224,8 +224,8 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
-    /// Takes the deliveries of [stalled](Report::Stalled) lanes back from the broker's client once they have timed out, so
-    /// that they can be parked. The relay calls this while they crowd its full window, or the WAL budget is exceeded.
+    /// Takes the deliveries of [stalled](Report::Stalled) lanes back from the broker's client once they have timed out, so that they can be
+    /// parked. The relay calls this if its window is full and these deliveries take up much of it, or if the WAL budget is exceeded.
     fn withdraw_stalled(&mut self) {}
 
     /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there is no room now, in

@@ -18,6 +18,7 @@ const APPLICATION_NAME: &str = "pgoutbox audit";
 
 /// Prepares an audit. Fails unless the relay's database role can use the receipts.
 pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
+    // A relay without a slot name is temporary, and stores no receipts.
     if config.source.slot.is_none() {
         return Err(Failure::configuration("`audit` requires `source.postgres.slot`"));
     }
@@ -56,8 +57,8 @@ pub async fn accept(
         accepted.add_key((schema, &row.table), row.key, row.created_at, &disposition, now);
     }
 
-    // `findings` gives access to the audit's stored results. Store the receipts, and then take the rows off the stored list of
-    // unaccounted rows.
+    // `findings` returns a handle to the audit's stored results, with an SQL session and the name under which the relay stores them.
+    // Store the receipts, and then take the rows off the stored list of unaccounted rows.
     let audit_store = audit.findings().await?;
     receipts::insert(audit_store.session, audit_store.relay, accepted.batches()).await?;
     audit_store.remove_unaccounted(rows).await

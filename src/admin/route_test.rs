@@ -1,5 +1,7 @@
 //! Implements `pgoutbox config test`, which routes sample rows with the relay's own router, and compares each message with
 //! the test's `expect` section. It works offline. A `SampleValue` is one named value in the test file.
+//!
+//! The submodule `row` turns a test's sample row into the event that the source would read.
 
 mod row;
 
@@ -67,6 +69,7 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
 
     // This holds the decoded form of an Avro key or value, under the name `key` or `value`.
     let mut decoded = BTreeMap::new();
+    // `outcome` is the word that `expect.outcome` must match, `detail` explains it in a failure, and `actual` has the message's fields.
     let (outcome, detail, actual) = match Router::new(config).route(event, &transaction) {
         Routed::Deliver(event) => {
             require_local_schemas(config, &event, test)?;
@@ -131,7 +134,7 @@ fn require_local_schemas(
 ) -> Result<(), ConfigError> {
     let route_index = usize::from(event.route.0);
     let route = config.routes.get(route_index);
-    // `subjects` holds the schemas that were loaded from files.
+    // `subjects` holds a setting's loaded schemas. Parsing loads only those from files, so it is `None` for a schema in a registry.
     let needs_registry = route.is_some_and(|route| {
         route.avro.iter().any(|avro| avro.subjects.is_none())
             || route.json_schema.iter().any(|schema| schema.subjects.is_none())

@@ -1,6 +1,29 @@
 //! Lists the actions from which the chaos test draws each step: faults, application writes and operator commands.
 //!
-//! A *walk* is one seeded run of random actions.
+//! A *walk* is one seeded run of random actions. The actions are grouped by module:
+//!
+//! | Module | Its actions |
+//! |---|---|
+//! | `processes` | Kill or freeze processes, and reset (`cut`) or suspend (`stall`) their network connections |
+//! | `writes` | Run application transactions other than plain inserts |
+//! | `bulk` | Write transactions that exceed `logical_decoding_work_mem`, and change how they are decoded |
+//! | `parking` | Write undeliverable events, such as `unrouted` ones that match no route, and resolve them |
+//! | `schemas` | Register new versions of an Avro schema, and take the registry down |
+//! | `scheduling` | Write, move and cancel scheduled events |
+//! | `leaks` | Provoke errors that quote a row, whose payload must not reach a log |
+//! | `outage`, `degraded` | Make a sink unavailable, or slow or partly failing |
+//! | `pressure` | Exceed the WAL budget in an outage, disturb the catch-up after it, and invalidate slots |
+//! | `replays` | Create situations in which a relay could send an old event behind the newer ones of its key |
+//! | `state` | Keep a relay from writing its stored state |
+//! | `serial_ids` | Write new rows with the serial IDs of delivered ones |
+//! | `tables` | Change tables and publications. A *tenant* is a table that is configured by a pattern |
+//! | `maintenance` | Perform routine database maintenance |
+//! | `deployment`, `shards` | Change the configuration, or the number of relays, instances or shards |
+//! | `servers` | Drop replication slots, or replace the PostgreSQL server |
+//! | `commands` | Run `pgoutbox` commands at arbitrary moments |
+//! | `releases` | Upgrade from an earlier release, and roll back to it |
+//!
+//! `trial` is a helper that runs `pgoutbox run --url` under the name of a stopped relay.
 
 mod bulk;
 mod commands;
@@ -30,7 +53,7 @@ use crate::{Result, leaks};
 type ActionFn = fn(&mut Walk, usize) -> Result<bool>;
 
 pub struct Action {
-    /// The module that defines the action. `CHAOS_FAULTS` selects actions by group or by name.
+    /// The module that defines the action. The environment variable `CHAOS_FAULTS` selects actions by group or by name.
     pub group: &'static str,
     pub name: &'static str,
     /// How often the action is drawn, relative to the others.

@@ -1,4 +1,7 @@
 //! Runs three RabbitMQ nodes for the cluster test, with a quorum queue that has a member on each, and its consumer.
+//!
+//! A `Server` is a process with a directory of its own, in which `write` creates a file with the given Unix mode. The environment variable
+//! `AMQP_HOME` names the installation of RabbitMQ and Erlang.
 
 use std::net::TcpStream;
 
@@ -86,7 +89,7 @@ impl Brokers for Rabbit {
         });
         let sink = json!({"rabbitmq": {"url": self.urls, "confirm_timeout": "5s"}});
         let route = json!({"exchange": "", "routing_key": QUEUE});
-        // There is no `new_consumer`, because a queue's messages cannot be read a second time.
+        // `new_consumer` would let the test read all deliveries again from the start, which a queue does not allow.
         Ok(Destination { name: "rabbitmq", sink, route, deliveries, new_consumer: None, consumer })
     }
 
@@ -134,6 +137,7 @@ async fn consume(url: &str, deliveries: &Deliveries) -> lapin::Result<()> {
     let channel = connection.create_channel().await?;
     let options = BasicConsumeOptions::default();
     let arguments = FieldTable::default();
+    // The consumer tag is empty, so the broker generates one.
     let mut consumer = channel.basic_consume(QUEUE.into(), "".into(), options, arguments).await?;
     while let Some(message) = consumer.next().await {
         let message = message?;

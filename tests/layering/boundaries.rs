@@ -2,6 +2,9 @@
 //!
 //! A *rule* is a function that takes a tokenized source file and returns a message for each violation. Module paths are
 //! written with `/` instead of `::`. A *pattern* is a sequence of tokens, separated by spaces.
+//!
+//! `ALL_SOURCES` has every file of `src`, and `PRODUCTION_SOURCES` omits the test code. `source.paths()` lists the Rust paths that a file
+//! uses, each with its token index, and `source.violation` formats a message with the file and the line of a token.
 
 use super::assert_no_violations;
 use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
@@ -105,6 +108,7 @@ fn nondeterminism(source: &Source) -> Vec<String> {
 /// `.sql` file, so that a message may quote a statement.
 fn database_access(source: &Source) -> Vec<String> {
     let is_sql = |index| {
+        // `text` is a string literal after its opening quote, so it still ends with the closing one.
         let Some((_, text)) = source.token_text(index).split_once('"') else { return false };
         let first = text.split(|it: char| !it.is_alphabetic()).find(|word| !word.is_empty());
         first.is_some_and(|word| SQL_COMMANDS.contains(&word)) || text.ends_with(".sql\"")

@@ -8,6 +8,8 @@
 //! A `TableRoute` is a route as it applies to one table. A placeholder of its templates is *varying* if its value may
 //! differ between the events of one key. A route's *splitting column* is a column outside the ordering key on which the route has a
 //! condition, so that it matches only some events of a key. A key is *absent* if the table has neither `order_by` nor an aggregate ID.
+//!
+//! The submodule `key` describes a table's ordering key, and `route` defines `TableRoute`.
 
 mod key;
 mod route;
@@ -51,6 +53,7 @@ fn with_missing_roles(config: &Config, table: &TableConfig, shapes: &[Shape]) ->
 
 fn check_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
     let key = OrderingKey::new(table);
+    // Messages number the routes from 1. A route that cannot match this table's events is left out.
     let routes: Vec<TableRoute<'_>> = (1..)
         .zip(&config.routes)
         .filter_map(|(number, route)| TableRoute::new(config, &key, number, route))
@@ -117,7 +120,7 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
              ordering between them",
             show_template(message_key)
         );
-        // A table without an ordering key should order by that column, or send no message key if `name` is not a column.
+        // A table without an ordering key should order by `name`, or send no message key if `name` is not a column.
         // Any other table should build its message key from the ordering key.
         let fix = match (key.is_absent(), key.order_by_with(name)) {
             (true, Some(order_by)) => format!("in the table's settings, `{order_by}`"),

@@ -51,6 +51,7 @@ pub(super) fn translate_for_url(
 /// default. Literal text is never copied.
 pub(super) fn secret_reference(value: &str, variable: &str) -> ImportedValue {
     let note = match split_value(value)[..] {
+        // The whole value is one reference. It must have braces, because a bare `$NAME` could be the password itself.
         [ValuePart::Text(""), ValuePart::Reference(reference), ValuePart::Text("")]
             if value.starts_with("${") =>
         {
@@ -211,6 +212,7 @@ fn parse_reference(reference: &str) -> Option<(String, Option<&str>)> {
             text if after_colon.is_some() => Some(text),
             _ => return None,
         };
+        // A default with a `}` is dropped, because that character would end pgoutbox's reference early.
         return Some((format!("env:{first_word}"), default.filter(|text| !text.contains('}'))));
     }
 

@@ -7,6 +7,9 @@
 //! A *schema setting* is a route's `json_schema`, `avro.key` or `avro.value`, and a [`VersionSource`] fetches the versions for one of them.
 //! An Avro setting's `part` says whether it encodes the key or the value. With its option `shared`, a topic that has no subject uses the
 //! schema that the subjects of all other topics have in common.
+//!
+//! A setting without a registry has no `VersionSource`, and is skipped. A source *follows new versions* if a running relay also uses the
+//! versions that are registered after its start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -114,7 +117,8 @@ impl SchemaLoader {
         target: &TargetConfig,
     ) -> Result<Subjects, Failure> {
         let subjects = source.client.list_subjects().await?;
-        // The listing has shown that the URL is a registry's, so an unexpected response now means an outage.
+        // The listing has shown that the URL is a registry's. From now on, an unexpected response is therefore classified as a transient
+        // outage, rather than as a wrong URL.
         let source = source.with_verified_url();
         let is_wanted = |name: &&str| match target {
             TargetConfig::Topic { topic, .. } => may_produce(topic, name),

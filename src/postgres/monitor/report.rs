@@ -26,6 +26,7 @@ use crate::report::lag::LagReport;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SlotReport {
+    /// The part of the report that every backend provides, including the reason if the sample failed.
     #[serde(flatten)]
     pub lag: LagReport,
     /// The server's WAL position (`pg_current_wal_lsn()`).
@@ -74,7 +75,7 @@ pub struct SlotReport {
     pub gaps: Vec<TableGap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backfill: Option<BackfillProgress>,
-    /// The results of the audit. `None` while no row needs a receipt and the audit has found none missing.
+    /// The results of the audit. It is `None` if the relay does not require receipts, unless an audit has already found rows without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptStatus>,
     #[serde(skip_serializing_if = "IncompleteStatus::is_empty")]

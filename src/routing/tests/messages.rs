@@ -179,6 +179,7 @@ fn the_column_check_rejects_an_unsuitable_timestamp_column() {
     // OIDs from 16,384 are user-defined. Such a type is accepted, because it may be a domain over a timestamp.
     let user_defined_type = 20_000;
     assert_eq!(check("", user_defined_type), Ok(()), "perhaps a domain");
+    // `pgoutbox.yaml:2:49` is the location of `x` in the configuration that `router` builds.
     insta::assert_snapshot!(check("", INT8).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is numeric: specify its Unix time unit, as in `unit: ms`");
     insta::assert_snapshot!(check(", unit: s", TIMESTAMPTZ).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is not numeric: remove `unit`");
     insta::assert_snapshot!(check("", TEXT).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is not a timestamp: its type must be `timestamptz`, `timestamp` or `bigint`");
@@ -220,6 +221,7 @@ fn a_binary_cloudevent_has_its_attributes_in_headers() {
     let routed = routed_message(BINARY_CLOUDEVENTS, (JSONB, Some("{}")), (TEXT, Some("acme")));
     assert_eq!(as_utf8(routed.value.as_ref()), Some("{}"));
     assert_eq!(
+        // Skip the two default headers.
         headers(&routed)[2..],
         [
             ("content-type", Some("application/json")),

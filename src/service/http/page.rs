@@ -151,7 +151,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let journal = &status.journal;
     let now = Timestamp::now();
     let snapshot = status.snapshot();
-    // The journal samples events only while the web UI keeps polling.
+    // While the web UI keeps polling, the journal samples more events, and the relay collects traffic statistics.
     journal.on_ui_poll();
 
     let query_parameter = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
@@ -213,8 +213,8 @@ const MAX_LISTED_GAPS: usize = 10;
 /// How many causes of parked events the web UI lists. Further ones are only counted.
 const MAX_LISTED_CAUSES: usize = 20;
 
-/// Adds the held and parked events to the waiting events of each row, because a sink stops counting an event once it is
-/// rejected. A row without a destination is the total of its sink.
+/// Adds the held and parked events to the `waiting` count in each row of the UI's traffic table, because a sink stops counting an event
+/// once it is rejected. A row describes one destination, or the total of its sink if it names none.
 fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traffic> {
     for row in &mut rows {
         for obstacle in obstacles.iter().filter(|it| it.sink == row.sink) {
@@ -224,7 +224,8 @@ fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traf
                 .is_none_or(|destination| *destination == obstacle.destination);
             if row_includes_destination {
                 row.waiting += obstacle.events;
-                // `oldest` is the commit time of the row's oldest waiting event. For an obstacle, its start time stands in for that.
+                // `oldest` is the commit time of the row's oldest waiting event. The time at which the obstacle began serves as an estimate
+                // of its events' commit time.
                 row.oldest =
                     Some(row.oldest.map_or(obstacle.since, |oldest| oldest.min(obstacle.since)));
             }

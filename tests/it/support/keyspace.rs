@@ -138,7 +138,8 @@ impl Keyspace {
     }
 
     /// Returns the configuration of a relay that reads the topic `orders` as the group `billing`, with short intervals,
-    /// and delivers to the test's Kafka `topics`.
+    /// and delivers to the test's Kafka `topics`. `delay` is how old a row must be before the relay reads it, and `sweeps` lists how long
+    /// afterwards the relay searches again for late rows.
     pub(crate) fn settings(&self, topics: &Topics) -> Settings {
         Settings::from(json!({
             "source": {"cassandra": {
@@ -224,7 +225,8 @@ impl Keyspace {
         .await;
     }
 
-    /// Stores the offsets up to which `group` has read, as one CQL expression for each partition.
+    /// Stores the offsets up to which `group` has read, as one CQL expression for each partition. The table `consumer_lock` holds
+    /// each group's offsets.
     pub(crate) async fn commit_offsets(&self, group: &str, offsets: [&str; 4]) {
         for (partition, offset) in offsets.iter().enumerate() {
             self.run(&format!("UPDATE $k.consumer_lock SET offset = {offset} WHERE group_id = '{group}' AND topic = 'orders' AND partition_id = {partition}")).await;

@@ -74,6 +74,7 @@ impl Guard {
     ) -> Self {
         let mut source = world.settings.config().source.postgres().unwrap().clone();
         let interval = Duration::from_secs(10);
+        // As in production, a session that only drains the slot uses pgoutput protocol 1, which does not stream large transactions.
         if drain.is_some() {
             source.streams_large_transactions = false;
         }
@@ -126,6 +127,7 @@ impl Guard {
 
     /// Starts a check if one is due, and runs one query with the outcome `execution`. Returns whether the check continues.
     pub fn run_next_query(&mut self, world: &mut World<'_>, execution: Execution) -> bool {
+        // The tracker has found that the `Fence` no longer permits writes, so it runs no more checks.
         if self.permit.fenced.is_some() {
             return false;
         }
@@ -152,6 +154,7 @@ impl Guard {
 
         self.is_connected = result.is_ok();
         self.step(world, result.map_or_else(Input::Failed, Input::Response));
+        // `coverage_gap` is set while the publication omits a table.
         world.coverage.record_if(Reached::Gap, self.permit.coverage_gap.is_some());
         self.effects.query.is_some()
     }
@@ -188,7 +191,8 @@ impl Guard {
                 oids.iter().map(|oid| server.inserts[TableId::from_oid(*oid) as usize]).sum(),
             ),
             Query::Snapshot => Response::Snapshot(snapshot(world)),
-            // The tables are described again only if DDL has changed the catalog's signature.
+            // `current` is the tracker's description of the tables, and its signature changes with their DDL. If it is outdated, the response
+            // describes the configured tables again, and also those with the `known` OIDs.
             Query::Catalog { current, known } => {
                 let is_stale = current.signature != catalog_signature(&server.data.tables);
                 Response::Catalog(is_stale.then(|| settings.catalog(&server.data.tables, &known)))
@@ -200,8 +204,8 @@ impl Guard {
                 Response::Coverage((!settings.is_covered(&server.data.tables)).then(gap))
             }
             Query::Write(change) => {
-                // The table `Legacy` has no order column, so it is not backfilled automatically. It can still be unpinned if the slot
-                // turns out to have delivered all its rows, which the coverage counts as `Rejoined`.
+                // The table `Legacy` has no column that orders its rows, so it is not backfilled automatically. It can still be unpinned if the
+                // slot turns out to have delivered all its rows. `Reached::Rejoined` records that a run has reached this case.
                 let legacy = TableId::Legacy.oid();
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
@@ -218,12 +222,15 @@ impl Guard {
                     state.checkpoint.position,
                 ));
 
+                // Commit the new state. The tracker needs the transaction's ID, so as not to mistake it for a writer of outbox rows.
                 let xid = world.server.execute(Change::State(state.clone(), self.fence.epoch));
                 self.own_transactions.remember(xid);
                 Response::Written { state, own_transactions: self.own_transactions.clone() }
             }
             Query::Slot => {
                 let next_xid = server.next_xid;
+                // `slot_positions` is the history of the slot's confirmed position. The model has no separate `restart_lsn`, and no count of
+                // the transactions that decoding has spilled to disk.
                 let confirmed = server.slot_positions.last().copied();
                 Response::Slot(SlotSample {
                     next_xid,
@@ -234,7 +241,7 @@ impl Guard {
                 })
             }
             Query::WalEnd => Response::WalEnd(server.wal_end()),
-            // The tracker asks this only about the oldest format of the stored state, which has no progress and is not modeled.
+            // The tracker asks for the state tables' format only in a session without stored state, which is not modeled.
             Query::Format => unreachable!("the session has stored state"),
         })
     }

@@ -2,7 +2,8 @@
 //! is `blocked`, and parks nothing until the slot's lag exceeds the WAL budget.
 //!
 //! `self.world` holds the simulated database and brokers. Its `conditions` are the brokers' current faults, and its
-//! `coverage` counts the situations that were reached. `ensure!` returns a violation of the check that it names first.
+//! `coverage` counts the situations that were reached. If its condition is false, `ensure!` returns a violation of the check
+//! in its first argument.
 //! `Action::Run` commits the pending events, and lets the source, the sinks and the store do their work.
 
 use std::time::Duration;
@@ -48,9 +49,10 @@ impl Session<'_, '_> {
                 conditions.is_unavailable[*topic] = true;
             }
         });
+        // Let the core process what the sinks report about these faults.
         self.take_reports()?;
 
-        // Four rounds outlast the 30 s for which the relay holds an event before it would park it.
+        // Each event is given by its key, topic and kind. Four rounds outlast the 30 s for which the relay holds an event before it would park it.
         self.world
             .wal
             .uncommitted
@@ -80,11 +82,11 @@ impl Session<'_, '_> {
             return Ok(());
         }
 
-        // Parking writes WAL itself, so the relay limits it to a tenth of the WAL that was written during the outage.
+        // Parking writes WAL itself, so the relay allows it only a tenth of the WAL that was written during the outage.
         //
-        // - A tenth of `WAL_BUDGET` is enough for one event. To keep their order, the earlier events of its key must be parked with it,
-        //   so at most the events of one key are parked.
-        // - A hundred times as much WAL is enough for all events.
+        // - After `WAL_BUDGET` bytes of WAL, that allowance covers one event. The earlier events of its key must be parked with it to keep
+        //   their order, so at most the events of one key are parked.
+        // - After a hundred times as much WAL, the allowance covers all events.
         let events_per_key = usize::from(events.div_ceil(KEY_COUNT));
         for (wal_bytes, max_parked) in
             [(WAL_BUDGET, events_per_key), (100 * WAL_BUDGET, usize::MAX)]
@@ -98,6 +100,7 @@ impl Session<'_, '_> {
             ensure!(Outage, self.world.store.rows.len() <= max_parked, "parking exceeded its cap");
         }
 
+        // `Refused("halt")` configures the routes with `refused: halt`, and `SmallStore` sets a low limit on parked events.
         if self.world.has_setting(Setting::Refused("halt")) {
             ensure!(Outage, self.world.store.rows.is_empty(), "events were parked behind a halt");
         } else if self.core.is_running()
@@ -120,7 +123,8 @@ impl Session<'_, '_> {
     /// Checks that the confirmed position has passed every committed event.
     pub(super) fn expect_confirmed(&self) -> Checked {
         let confirmed = self.world.wal.events_before(self.effects.confirm);
-        // `facts` has one entry for each committed event.
+        // `facts` has one entry for each committed event. Events are numbered from 0, so the count `confirmed` is also the number of the
+        // first unconfirmed one. `Isolation` is the check that undeliverable events do not hold back the confirmed position.
         let committed = self.world.facts.len();
         ensure!(Isolation, confirmed == committed, "event {confirmed} holds the stream");
         Ok(())
@@ -132,10 +136,12 @@ impl Session<'_, '_> {
         let world = &*self.world;
         self.unfinished_work().is_none()
             && self.is_owner()
+            // The core has not asked to end the session.
             && self.effects.end.is_none()
             && !self.core.is_looking_ahead()
             && self.store_worker.answers.is_empty()
             && self.stream.events.end == world.wal.events.len()
+            // These are the simulated sinks' clients for the two brokers.
             && self.clients.iter().all(|client| client.0.lock().is_idle())
             && world.wal.uncommitted.is_empty()
             && world.wal.table_read.is_none()

@@ -71,6 +71,7 @@ impl PublishedTable {
                 Some(ColumnConfig::Name(name)) => has_column(name),
                 // The role has a constant value or none, so it needs no column.
                 Some(ColumnConfig::Value(_) | ColumnConfig::Null) => true,
+                // The configuration does not mention the role, so the relay would look for a column with one of the usual names.
                 None => role.default_columns().into_iter().any(has_column),
             }
         })

@@ -32,7 +32,8 @@ fn converter_options_come_from_where_the_class_is_set() {
         "key.converter={JSON_CONVERTER}\nkey.converter.schemas.enable=true\n\
          value.converter={STRING_CONVERTER}\nvalue.converter.schemas.enable=false"
     );
-    // The connector sets only the value's class. It inherits all of the key's options, and none of the value's.
+    // A converter's options come from the same place as its class. The key's class is the worker's, so the connector's option for it is
+    // ignored. The value's class is the connector's `Json`, an alias of `JSON_CONVERTER`, so the worker's option for it is ignored.
     let text =
         connector_json(&[("key.converter.schemas.enable", "false"), ("value.converter", "Json")]);
     let mut request = request(&text, &worker);
@@ -93,6 +94,7 @@ fn producer_settings_are_inherited_without_secrets() {
     assert!(!format!("{imported:?}").contains("hush"));
     assert_contains(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
 
+    // `dummy_env` gives those variables arbitrary values. The connector's `linger.ms` of 7 must override the worker's 1.
     let config_path = None;
     let config = Config::parse(&imported.yaml, config_path, &dummy_env).unwrap();
     let (_name, sink) = &config.sinks[0];

@@ -19,7 +19,8 @@ impl Init<'_> {
             // In WAL mode, a relay can still stream with the oldest format, though without parking or retention.
             let can_run_unmigrated = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
-            // Tables that are ready lack only the column for the format's version, and the relay can run without that column.
+            // If the tables are ready, only the column for the format's version is missing, and the relay can run without it. Otherwise
+            // `CREATE_TABLES_SQL` both creates the missing tables and adds the missing columns to existing ones.
             let sql = if is_ready { format::ADD_VERSION_SQL } else { format::CREATE_TABLES_SQL };
             // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone does not.
             // Missing privileges are tolerated if the relay can run anyway, because a deployment that runs `init` as the relay's
@@ -45,7 +46,7 @@ impl Init<'_> {
     }
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
-        // `is_manual` is false under `run --init`, where the relay itself logs this warning.
+        // `is_manual` means that an operator ran `pgoutbox init`. Otherwise this is part of `run --init`, whose relay logs the warning itself.
         if !self.options.is_manual {
             return Ok(());
         }

@@ -1,5 +1,8 @@
 //! Determines from the catalogs whether a publication *covers* the configured tables: streams all rows and columns that
 //! the relay needs. An *omission* is something that it lacks. The preflight reports omissions, and `init` repairs some.
+//!
+//! - `facts` reads what the catalogs say about one relation, and derives which of its rows and columns are streamed.
+//! - `table` holds that result, a `TableCoverage`, and words its omissions and their fixes.
 
 mod table;
 mod facts;
@@ -37,8 +40,8 @@ pub struct Coverage {
     pub unlisted: Vec<(TableName, Option<String>)>,
     /// Whether a shard's table is published without the shard's row filter. That is an omission too.
     pub has_wrong_filter: bool,
-    /// Maps every partition and inheritance child, at any depth, to its configured table. Rows from before
-    /// `publish_via_partition_root` was set still arrive under these names.
+    /// Maps every partition and inheritance child, at any depth, to its configured table. Rows that were written before
+    /// `publish_via_partition_root` was set still arrive under their partition's name.
     pub partitions: HashMap<TableName, TableName>,
     /// The value that `init` should give the `publish` option. It is set if the option lacks an operation that a table's `on_update`,
     /// `on_delete` or `on_truncate` needs, or if a shard's publication publishes updates or deletes.
@@ -114,7 +117,8 @@ pub async fn coverage(
     for (index, (config, columns)) in tables.iter().zip(required_columns).enumerate() {
         let name = TableName::from(config);
         let Some(table_coverage) = coverage_by_index.remove(&index) else {
-            // A table that only matched a pattern has just been dropped, which is not an error.
+            // The table does not exist. `source.tables` has only the tables that are configured by name. Any other one matched a pattern
+            // and has since been dropped, which is not an error.
             if !source.tables.contains(config) {
                 continue;
             }
@@ -131,7 +135,8 @@ pub async fn coverage(
         {
             coverage.omissions.push(Failure::fixable(format!("table `{name}` {problem}")).fix(fix));
         }
-        // Only the user's own restrictions are reported. A shard's table always has a row filter, which pgoutbox generated.
+        // A *restriction* is a row filter or a column list. Only those of the user are reported, so a shard's table is left out: it always
+        // has the `filter` that pgoutbox generated.
         if filter.is_none()
             && let Some(restriction) = table_coverage.restriction()
         {
@@ -178,6 +183,7 @@ impl Coverage {
             return Some((problem, format!("`{CHECK}` names the cause")));
         }
 
+        // An *unlisted* table only needs to be added to the publication.
         if table_coverage.is_unlisted() {
             self.unlisted.push((name.clone(), filter.cloned()));
             // The usual fix is a plain `ADD TABLE`. A shard needs `init` instead, which also adds the row filter.

@@ -38,11 +38,13 @@ async fn values_round_trip_byte_for_byte(server: Server) {
             Value::Text(b""),
         ];
         let event = fixture.row("", "note", &["payload", "\u{20ac}", "n", "id"], values);
+        // An ordering key has one value for each of its columns, where `None` is NULL.
         let key = vec![None, Some("\u{20ac}\\".into()), Some(b"\xff\0"[..].into())];
         let mut given = parked_event(place_at(7, 0), event, "\u{20ac}", Some(key));
         given.refusal = Some(rejection_with_code("29"));
         fixture.park(std::slice::from_ref(&given)).await;
 
+        // This summarizes the parked events of the fixture's relay: one entry per ordering key, with the ID of the key's first event.
         let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
         assert_eq!((&queues[0].key, &queues[0].id), (&given.key, &given.id), "{encoding}");
         let (events, _) =
@@ -97,6 +99,7 @@ async fn an_oversized_logical_message_cannot_be_parked_because_it_has_no_row(ser
     let values = [Value::Omitted(1 << 20), Value::Text(b"1")];
     // `(content)` is the column that stands for a message's content when that is too large to be split into JSON members.
     let event = fixture.row("", "note", &["(content)", "id"], values);
+    // The event has the ID 1, and an ordering key without any columns.
     let event = parked_event(place_at(7, 0), event, "1", Some(Vec::new()));
     assert_eq!(fixture.park(&[event]).await, [place_at(7, 0)]);
 }

@@ -1,8 +1,10 @@
 //! Limits the resent events in flight, so that the relay's normal (*live*) events wait only briefly behind them.
 //!
-//! The rows that a job has listed are *paced*: they obey the rate limit and the *depth*, a limit on one key's events in flight
-//! that adapts to the destination's latency. After those rows, the job repeats the live events that overtook them. These are not
-//! paced, because the core may be holding back the key's next live events until they are sent.
+//! A resend job first sends the rows that it has selected for a key. These are *paced*: they obey the rate limit and the *depth*, a limit
+//! on one key's events in flight that adapts to the destination's latency.
+//!
+//! Live events of that key may be delivered meanwhile. The job then repeats those too, so that the key ends with its newest event. These
+//! repeats are not paced, because the core may be holding back the key's further live events until the repeats are sent.
 
 use std::time::Duration;
 
@@ -112,7 +114,7 @@ impl Pacing {
         self.rate_due.max(self.last_read_at + delay)
     }
 
-    /// Returns the limits for the next page. It must be empty while more than one page's worth of bytes is in flight.
+    /// Returns the limits for the next page. They allow no events while more than one page's worth of bytes is in flight.
     pub(super) fn budget(&self, now: Instant) -> PageBudget {
         let room = self.max_events.saturating_sub(self.events_in_flight).min(self.page_rows);
         let rate_per_page = (self.rate() / PAGES_PER_SECOND).max(1);

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::postgres::replication::PacingMode;
 
-/// Estimates the rate from commit timestamps, because the times of reads also reflect keepalives and the pauses themselves.
+/// Estimates the rate of commits from their timestamps. The intervals between the reader's reads would be misleading, because keepalives
+/// also end a read, and the reader's own pauses delay one.
 #[derive(Debug)]
 pub(super) struct CommitRate {
     /// The configured length of the pause.
