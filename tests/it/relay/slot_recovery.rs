@@ -115,7 +115,7 @@ async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
     fixture.sink.stop().await;
     fixture.write(10, 2, 0).await;
     fixture.invalidate_slot().await;
-    // A relay with a single sink does not start until that sink connects, so this adds a second one. Replication starts only after the
+    // A relay with a single sink normally starts only once it connects, so this adds a second one. Replication starts only after the
     // backfill has ended.
     let mut relay =
         Relay::start(&fixture.settings.clone().with("sinks.out", json!({"stdout": {}})));
