@@ -45,7 +45,7 @@ impl Poller {
 
         // Use the state as it was last written, because the ledger's state also counts events that are not settled yet.
         //
-        // The last condition excludes *reset* rows. Such a row had a status such as `RETRY` when the relay passed it, so it was not sent,
+        // The last condition excludes *reset* rows. Such a row once had another status, such as `RETRY`, and was never sent,
         // although the stored progress counts it as processed. Its status has since changed to the configured `unsent` value, which asks
         // for it to be sent, so it must stay unmarked for polling to find.
         let stored = self.feed.ledger.owner.state();

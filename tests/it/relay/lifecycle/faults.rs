@@ -168,7 +168,7 @@ async fn a_lost_connection_is_noticed_while_nothing_is_read(server: Server) {
 #[cfg(feature = "sabotage")]
 async fn a_producer_that_has_forgotten_its_brokers_is_replaced(server: Server) {
     let fixture = Fixture::new(server, "forgotten").await;
-    // A relay with a single sink does not start until that sink connects. With a second sink, it starts although Kafka cannot connect.
+    // A relay with a single sink normally starts only once it connects. With a second sink, it starts although Kafka cannot connect.
     let settings = fixture.settings.clone().with("sinks.other", serde_json::json!({"stdout": {}}));
     let environment = [("PGOUTBOX_SABOTAGE", "forget_brokers")];
     let _relay = Relay::start_with(&settings, /* arguments */ &[], &environment);
