@@ -152,8 +152,8 @@ impl TopicMonitor {
         self.report(vec![blocked]);
     }
 
-    /// Unblocks a topic, or with `None` the whole sink, if it was blocked with `Until::Cleared`. Any other `Until` waits for acknowledgements,
-    /// and such a block stays in place.
+    /// Unblocks a topic, or with `None` the whole sink, if it was blocked with `Until::Cleared`. Any other `Until` waits for
+    /// acknowledgements, and such a block stays in place.
     fn unblock(&mut self, topic: Option<&str>) {
         let unblocked = self.blocks.clear(topic);
         self.report(unblocked);

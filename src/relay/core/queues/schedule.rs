@@ -342,8 +342,8 @@ impl Queues {
         }
     }
 
-    /// Returns the list in which a key belongs. A group keeps its waiting keys in separate lists, one for each length of backoff. A key that
-    /// is not waiting belongs in the list of due keys.
+    /// Returns the list in which a key belongs. A group keeps its waiting keys in separate lists, one for each length of backoff. A key
+    /// that is not waiting belongs in the list of due keys.
     fn list_of(&mut self, id: QueueId) -> &mut VecDeque<QueueId> {
         match self.keys.get(&id).filter(|it| it.state == KeyState::Waiting) {
             Some(key) => self.groups.get_mut(key.group).waiting.list_for(key.backoff),
