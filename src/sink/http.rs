@@ -101,7 +101,8 @@ impl HttpConnection {
                 }
             };
 
-            // A failed retry is always reported as unconfirmed. Even if it could not connect, the first attempt may have reached the receiver.
+            // A failed retry is always reported as unconfirmed. Even if it could not connect, the first attempt may have reached the
+            // receiver.
             if is_retry {
                 let message =
                     format!("no valid response from `{address}`: {}", root_cause_message(&error));

@@ -191,8 +191,8 @@ impl Guard {
                 oids.iter().map(|oid| server.inserts[TableId::from_oid(*oid) as usize]).sum(),
             ),
             Query::Snapshot => Response::Snapshot(snapshot(world)),
-            // `current` is the tracker's description of the tables, and its signature changes with their DDL. If it is outdated, the response
-            // describes the configured tables again, and also those with the `known` OIDs.
+            // `current` is the tracker's description of the tables, and its signature changes with their DDL. If it is outdated, the
+            // response describes the configured tables again, and also those with the `known` OIDs.
             Query::Catalog { current, known } => {
                 let is_stale = current.signature != catalog_signature(&server.data.tables);
                 Response::Catalog(is_stale.then(|| settings.catalog(&server.data.tables, &known)))
@@ -204,8 +204,8 @@ impl Guard {
                 Response::Coverage((!settings.is_covered(&server.data.tables)).then(gap))
             }
             Query::Write(change) => {
-                // The table `Legacy` has no column that orders its rows, so it is not backfilled automatically. It can still be unpinned if the
-                // slot turns out to have delivered all its rows. `Reached::Rejoined` records that a run has reached this case.
+                // The table `Legacy` has no column that orders its rows, so it is not backfilled automatically. It can still be unpinned
+                // if the slot turns out to have delivered all its rows. `Reached::Rejoined` records that a run has reached this case.
                 let legacy = TableId::Legacy.oid();
                 let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
@@ -229,8 +229,8 @@ impl Guard {
             }
             Query::Slot => {
                 let next_xid = server.next_xid;
-                // `slot_positions` is the history of the slot's confirmed position. The model has no separate `restart_lsn`, and no count of
-                // the transactions that decoding has spilled to disk.
+                // `slot_positions` is the history of the slot's confirmed position. The model has no separate `restart_lsn`, and no count
+                // of the transactions that decoding has spilled to disk.
                 let confirmed = server.slot_positions.last().copied();
                 Response::Slot(SlotSample {
                     next_xid,

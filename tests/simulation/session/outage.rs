@@ -52,7 +52,8 @@ impl Session<'_, '_> {
         // Let the core process what the sinks report about these faults.
         self.take_reports()?;
 
-        // Each event is given by its key, topic and kind. Four rounds outlast the 30 s for which the relay holds an event before it would park it.
+        // Each event is given by its key, topic and kind. Four rounds outlast the 30 s for which the relay holds an event before it would
+        // park it.
         self.world
             .wal
             .uncommitted

@@ -46,7 +46,8 @@ impl Init<'_> {
     }
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
-        // `is_manual` means that an operator ran `pgoutbox init`. Otherwise this is part of `run --init`, whose relay logs the warning itself.
+        // `is_manual` means that an operator ran `pgoutbox init`. Otherwise this is part of `run --init`, whose relay logs the warning
+        // itself.
         if !self.options.is_manual {
             return Ok(());
         }

@@ -36,7 +36,8 @@ async fn a_status_column_that_is_never_null_is_refused_with_a_working_fix(server
         assert!(
             !Relay::command(&wrong, "init", &["--url", &database.admin_url()]).status.success()
         );
-        // `Refusal::from_run` starts `pgoutbox run`, and captures the error and the fix with which it exits. The error must name the column.
+        // `Refusal::from_run` starts `pgoutbox run`, and captures the error and the fix with which it exits. The error must name the
+        // column.
         let refusal = Refusal::from_run(&wrong, /* arguments */ &[])
             .await
             .assert_error(/* exit code */ 1, &["`published`"]);
