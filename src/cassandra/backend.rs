@@ -147,6 +147,7 @@ impl Cassandra {
         loop {
             // `own_state` is this shard's partition of the state table.
             let row = connected.read_lease(&connected.own_state()).await?;
+            // The lease can be taken if it is released or expired, or if it still belongs to this process.
             if self.expiry.is_free(&row) || row.owner == self.last_owner {
                 let mut lease = Lease::for_takeover(connected.own_state(), &row);
                 self.last_owner = lease.owner().map(str::to_owned);
@@ -175,6 +176,7 @@ impl Cassandra {
         mut progress: Progress,
     ) -> Result<(ParkedStore, Progress, BTreeMap<String, TopicStart>), Failure> {
         let GroupConnection { outbox, registry, .. } = connected;
+        // The registry stores each group's topics, and where the group began to read them.
         let group = registry.require_group(&self.config).await?;
         let skip_existing_rows = false;
         for (topic, (start, start_description)) in
@@ -199,6 +201,7 @@ impl Cassandra {
         // will be read again. The session then numbers its pages from above those of the remaining parked events.
         progress.position =
             store.remove_unsettled_from(progress.position, &self.config.topics).await?;
+        // The routes may have changed since the events were parked, so update their stored sinks, destinations and keys.
         store.reroute(context.config).await?;
         Ok((store, progress, starts))
     }
@@ -207,7 +210,7 @@ impl Cassandra {
     /// bucket names) has changed, it schedules a sweep of everything that was read under the old one.
     fn adapt_progress(&self, starts: &BTreeMap<String, TopicStart>, progress: &mut Progress) {
         let layout = self.config.layout();
-        // The setting `sweeps` says how long each sweep waits, so these are the due times of sweeps that are scheduled now.
+        // Each minute is swept several times, once after each delay in the setting `sweeps`. `in_future` adds a delay to the current time.
         let sweep_due_times: Vec<_> = self.config.sweeps.iter().copied().map(in_future).collect();
         for (name, start) in starts {
             let topic = progress

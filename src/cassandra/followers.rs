@@ -1,7 +1,7 @@
 //! Remembers the message keys for which an old row was sent, because it arrived late or an operator resent it.
 //!
 //! The later rows of such a key are its *followers*. They must be sent again after the old row, or a compacted topic would
-//! keep the old value.
+//! keep the old value. Sweeps and resends therefore add the old row's key to a [`Followers`] set, and look up each later row in it.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
@@ -12,6 +12,7 @@ use foldhash::quality::FixedState;
 const MAX_EXACT_KEYS: usize = 200_000;
 /// The size of the Bloom filter. With 5 million keys in it, its false positive rate is 0.5%.
 const FILTER_BYTES: usize = 8 << 20;
+/// How many bits of the Bloom filter each key sets.
 const FILTER_HASHES: u64 = 4;
 const EXACT_HASH_SEED: u64 = 0;
 

@@ -133,7 +133,8 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
         prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), skips_countdown);
     }
 
-    // If no outbox table was found, `discovered.plan` has succeeded only because the user agreed to create one.
+    // Without an outbox table or `--create-table`, planning asks the user whether to create the table, and fails unless they agree.
+    // So if the table is missing at this point, it may be created.
     let create_table = create_table || discovered.lacks_table();
     let setup = if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
         if create_table
@@ -152,6 +153,7 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     let trial = Trial { discovered: &discovered, plan: &plan };
     let outcome = start(plan.config.to_generic(), options, setup, Some(trial));
     if outcome.is_ok() {
+        // Tell the user how to continue, and which objects, such as a slot or a publication, the trial leaves in the database.
         direct::write_stderr(&discovered.next_steps());
         direct::write_stderr(&discovered.leftovers(&plan));
     } else if let Some(leftovers) = discovered.leftovers_after_failure(&plan) {
@@ -161,6 +163,7 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
 }
 
 fn init_options(create_table: bool, existing: Option<ExistingRowsAction>) -> InitOptions {
+    // `backfill` says whether to send the rows that already exist, and is `None` if the user has not chosen.
     let backfill = existing.map(|existing| existing == ExistingRowsAction::Send);
     InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() }
 }

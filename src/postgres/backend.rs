@@ -9,6 +9,17 @@
 //! - A *preview* is a read-only trial. A *printing trial* advances a stored position, but only prints the events.
 //! - A *deployment* is the stored description of who runs the relay: a configured relay or a trial, and its sinks.
 //! - A *view* ([`RelayView`]) has the relay's state as it is stored (`stored`), a working copy of it (`state`) and the tables (`catalog`).
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `standby` | Waits until the slot or the lease is free |
+//! | `take` | Chooses what the next session does, and takes over the stored state for it |
+//! | `comparison` | Finds the parked events whose rows will be read again. [`UncomparedTables`] are the tables for which that has failed |
+//! | `first_start` | Finds the existing rows that a new relay skips |
+//! | `streaming`, `polling` | Open a session that reads the slot, or the tables |
+//! | `source` | Presents the reader of any session as one type, [`PostgresSource`] |
+//! | `receipts` | Carries unstored receipts from one session to the next |
+//! | `lost` | Records how a session failed |
 
 mod comparison;
 mod source;
@@ -130,6 +141,7 @@ impl Backend for Postgres {
         };
         let opened = match action {
             SessionAction::Poll | SessionAction::Backfill => {
+                // Warn if a failover has lost transactions that the previous session had read. The call looks up the primary itself.
                 let known_primary = None;
                 self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.start_polling(context, action).await?
@@ -163,6 +175,7 @@ impl Backend for Postgres {
     ) -> (Failure, Option<RecurringFailure>) {
         let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
+        // Closing the source returns how far it had read, and the commit LSN of the unsendable row, if one has ended the session.
         let source_state = source.abandon().await;
         let mut failed = FailedSession {
             failure: Box::pin(self.transient_if_slot_recovers(config, failure)).await,
@@ -244,6 +257,7 @@ impl Postgres {
             } else if report.lease_holder.is_some() {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
             } else if is_in_use {
+                // Only this instance knows how far it had read, so it must check for transactions lost in a failover before it stands by.
                 let known_primary = None;
                 self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
@@ -327,8 +341,8 @@ impl Postgres {
         let last_event_lsn = failed.source_state.last_event_end;
         let failed_at =
             failed.source_state.unsendable.unwrap_or(last_received_lsn.max(settled_lsn));
-        // Events that were read before the failure may exist only in the slot. They must be settled first, unless an earlier
-        // session has already ended in a setback.
+        // Events that were read before the failure may exist only in the slot, so they should be settled before it is given up. If a
+        // setback is already recorded, an earlier session has had its chance to settle them, and the replacement waits no longer.
         let is_drained = last_event_lsn <= settled_lsn || self.setback.is_some();
         // A state that was restored from a dump is not trusted, and a different epoch means that another session has taken over.
         let still_owns_state = stored.is_trusted && stored.row.epoch == epoch;
@@ -346,7 +360,8 @@ impl Postgres {
         Ok(true)
     }
 
-    /// Loads the parked events, and starts the store and resend workers. `position` is where the source begins.
+    /// Loads the parked events, and starts the store and resend workers. `position` is where the source begins. `start` is passed on
+    /// to the core, and has what carries over from earlier sessions, such as the tables whose parked events must not be retried yet.
     ///
     /// Returns a description of what is already parked, the handle of the store worker, and that of the resend worker. Both handles are
     /// always `Some`, and are optional only to match the fields of [`Stream`].

@@ -19,6 +19,9 @@
 //! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |
 //! | `relays`, `inactive` | Queries about all relays of a database, and about those whose slots have no reader |
 //! | `shards`, `members` | The consistency of a set of shards, and its stored members |
+//!
+//! Among the exports, [`NamedRelay`] is the result of looking up a stored relay by name, and [`amend_state`] changes the state without
+//! taking a new epoch. [`publication_newer_than_slot`] builds the failure for a publication that was created after the slot's position.
 
 pub mod format;
 pub mod state;

@@ -3,8 +3,8 @@
 //!
 //! 1. `types` maps a column's PostgreSQL type to a Kafka Connect type, and `default` interprets the column's default.
 //! 2. `field` reads a value's text from the row, and `datum` converts that text into a value of the Kafka Connect type.
-//! 3. `encoder` writes the result as text, as JSON, or as JSON with its schema. `expand` turns a JSON payload into a nested
-//!    struct, and `java` formats strings and numbers as Java does.
+//! 3. `encoder` writes the result as text, as JSON, or as JSON with its schema. `expand` parses a JSON payload into a Kafka Connect
+//!    `Struct`, so that it is not sent as one string, and `java` formats strings and numbers as Java does.
 //!
 //! `tests/parity` compares the output with records that a real Debezium has produced.
 

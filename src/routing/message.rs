@@ -92,7 +92,7 @@ impl MessageBuilder {
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
         let partition = partition.map(|part| ValueSource::from_template_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
-        // `raw_bytes` says whether a binary key or value is sent as it is, although the route has a converter.
+        // `raw_bytes` lists the parts of a record, key or value, whose binary data is sent as it is, although the route has a converter.
         let bytes_bypass_converter = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
             // `into_opaque` turns off the formatting that other columns get, such as trimming a `char(n)`, because a payload
@@ -101,6 +101,7 @@ impl MessageBuilder {
             payload_kind: content,
             is_json: config.value.is_some()
                 || config.converters.value.is_some_and(Converter::is_json),
+            // The value stays raw bytes only if the payload is binary, and no `value` setting wraps it in JSON.
             is_binary: bytes_bypass_converter
                 && content == ContentKind::Binary
                 && config.value.is_none(),

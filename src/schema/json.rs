@@ -5,6 +5,8 @@
 //!
 //! Each pass has a budget of *steps*, so that one payload cannot stall the relay. A step is one visit to a value, or a
 //! small amount of regex backtracking. If the first pass exceeds its budget, the result is *inconclusive*.
+//!
+//! `compile` builds the validator. `metered` counts its steps, and `pattern` implements the keyword `pattern` with a limit on its work.
 
 mod metered;
 mod pattern;
@@ -56,9 +58,9 @@ impl JsonSchema {
         }
 
         let steps = |limit: StepLimit| limit.base + limit.per_payload_byte * json.len();
-        // The crate matches member names against `patternProperties` itself, so that backtracking cannot be measured. Each name is
-        // charged for the worst case: the maximum number of backtracks, each of which scans the whole name, at one step per
-        // `BYTES_PER_STEP` bytes.
+        // The crate matches the names of object members against `patternProperties` internally, where the backtracking cannot be counted.
+        // So each name is charged for the worst case, in which it is scanned `MAX_BACKTRACKS_PER_NAME` times. Scanning `BYTES_PER_STEP`
+        // bytes costs one step, so the quotient is the cost of one byte of a name.
         let steps_per_name_byte = if self.backtracks_in_names {
             compile::MAX_BACKTRACKS_PER_NAME / pattern::BYTES_PER_STEP
         } else {

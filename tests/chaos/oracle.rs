@@ -180,6 +180,7 @@ impl Walk<'_> {
             }
 
             let Some(obligation) = event.obligations.get_mut(&relay) else { continue };
+            // A skip excuses the event only if the walk has asked for it. The history gets one entry for the parking, and one for the skip.
             let skipped = state == "skipped" && obligation.skip_requested;
             if !obligation.was_parked || (skipped && !obligation.skipped) {
                 event.history.push(format!("{state} by r{relay} {now}"));
@@ -207,7 +208,8 @@ impl Walk<'_> {
     fn read_deliveries(&mut self, to_end: bool) -> Result {
         let mut suspects = Vec::new();
         let began = Instant::now();
-        // A fault excuses late records only for a while. Those that arrived in that time must be read before it is forgotten.
+        // A fault excuses late records only for a while after its end, and `remove_expired` below then forgets the fault. Read to the end
+        // first, or a record that arrived in time would be judged without its excuse.
         let to_end = to_end || self.delays.has_expired_fault(began);
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
@@ -288,6 +290,7 @@ impl Walk<'_> {
         }
 
         let event = &mut self.events[number];
+        // An event that is still pending has not reached any sink, so this is its first delivery.
         let is_first = event.is_pending(relay);
         let Some(obligation) = event.obligations.get_mut(&relay) else { return Ok(None) };
         obligation.delivered_to_sinks.push(sink);
@@ -310,6 +313,7 @@ impl Walk<'_> {
             obligation.was_late = true;
         }
 
+        // Remember the key's last record, and any fault that may have delayed it. The next settle point checks that it is the newest event.
         let arrival = Arrival { relay, sink, key: event.key.clone(), event: number, process };
         let delayed_by = self.delays.record(&arrival);
         let last_record = LastRecord { event: number, resent_at, delayed_by };
@@ -322,13 +326,16 @@ impl Walk<'_> {
         }))
     }
 
-    /// Records an exposure of one table, or of all sources for `None`, until the next settle point. Existing events get
-    /// only the exemptions of a table read, because those that are already in the slot must still be delivered.
+    /// Records an exposure of one table, or of all sources for `None`, until the next settle point.
+    ///
+    /// Events that are written from now on get the exemptions of `exposure`. Existing events get only those of `TableRead`, even for a
+    /// `Gap`: the relay may read them from the table too, but they have already reached the slot, and so must not be lost.
     pub fn record_exposure(&mut self, relay: usize, table: Option<usize>, exposure: Exposure) {
         let current = match table {
             Some(table) => self.relays[relay].table_exposures.entry(table).or_insert(exposure),
             None => self.relays[relay].exposure_of_all_sources.get_or_insert(exposure),
         };
+        // Keep the exposure that exempts more. `Gap` is greater than `TableRead`.
         *current = exposure.max(*current);
         for event in self.events.iter_mut().filter(|it| table.is_none() || it.source == table) {
             event.grant_exemptions(relay, Exposure::TableRead);

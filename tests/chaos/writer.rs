@@ -2,7 +2,8 @@
 //!
 //! A *walk* is one random sequence of actions and faults. Its *ledger*, `Walk::events`, is the test's own list of
 //! events, against which the deliveries are checked. An event's *source* is the index of its outbox table, or `None`
-//! for a logical decoding message.
+//! for a logical decoding message. Its [`Kind`] says what is special about it, such as a NULL key, or a row that is deleted
+//! in the transaction that inserts it. A table's `shape` is the variant of its schema: its kind of ID, columns and partitioning.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::walk::Walk;
 
 /// How many ordering keys of a source receive new events at any time.
 pub const KEYS_PER_SOURCE: usize = 4;
-/// How many consecutive events have an old timestamp, before as many have a recent one.
+/// Events alternate between old and recent Kafka timestamps, in runs of this length. [`record_time_sql`] explains why.
 const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
 
 /// Statements that have yet to commit, and the events that they write.
@@ -83,9 +84,11 @@ impl Walk<'_> {
             source,
             key,
             kind,
+            // The checks of order need to know whether the table has the serial column `seq`, and whether its sequence has a `CACHE`.
             has_sequence: table.is_some_and(|table| table.shape.seq),
             has_cached_sequence: table.is_some_and(|table| table.has_cached_sequence),
             outcome: Outcome::Uncommitted,
+            // `due` is set once an action gives a scheduled event its delivery time, and `obligations` is filled by `record_commit`.
             due: None,
             history: vec![format!("written {}", self.step_and_time())],
             obligations: BTreeMap::new(),
@@ -147,8 +150,8 @@ impl Walk<'_> {
     /// Runs `sql` on the application's connection, and returns whether it succeeded. The only tolerated failure is a lock
     /// timeout while a relay is frozen or cut off from PostgreSQL. Any other is returned as an error.
     ///
-    /// Such an error must be the relay's fault: no other SQL session of the test uses the database's default isolation
-    /// level, or holds a lock that this one needs.
+    /// The error blames the relay for disturbing the application, because the test's other SQL sessions cannot: they hold no lock that
+    /// this connection needs, and cause no serialization failure, since they override the database's default isolation level.
     pub fn run_as_application(&mut self, sql: &str) -> Result<bool> {
         let Err(error) = self.application.execute(sql) else { return Ok(true) };
         self.application.execute("ROLLBACK")?;
@@ -194,9 +197,10 @@ impl Walk<'_> {
             event.outcome = Outcome::Committed;
             event.history.push(format!("committed {now}"));
             for &relay in &relays {
+                // An obligation records that this relay must deliver the event, and later what it has delivered.
                 event.obligations.insert(relay, Obligation::default());
-                // An *exposure* means that the relay may read this source's events from the table, or that they miss its slot. Order and
-                // delivery are then not guaranteed for every event, so the checks must know about it.
+                // A relay has an *exposure* while it may read this source's events from the table, or while its slot may miss them. It then
+                // guarantees less: a row that is deleted at once can be lost, for example. Exempt the event from the affected checks.
                 if let Some(exposure) = self.relays[relay].exposure(event.source) {
                     event.grant_exemptions(relay, exposure);
                 }

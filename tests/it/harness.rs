@@ -1,7 +1,9 @@
 //! Tests the test harness itself, where a defect would not make any other test fail.
 //!
 //! A *private* server is one that a test starts for itself. `database.insert(aggregate_type, aggregate_id, N)` commits event
-//! number N, whose payload is `{"n": N}`.
+//! number N, whose payload is `{"n": N}`. The string that is passed when a `Database` or `Topics` is created is only a label in its name.
+//!
+//! The submodule `rabbit` tests the RabbitMQ helpers, and `failures` tests how the harness handles broken servers and failed tests.
 
 mod rabbit;
 mod failures;
@@ -46,6 +48,7 @@ async fn the_history_of_a_workload_matches_the_table(server: Server) {
             (&aggregate_type, &aggregate_id, &event_type)
         );
     }
+    // The default workload rolls back some of its transactions, so the comparison has covered that case too.
     assert!(history.rolled_back_count() > 0);
     // The writers number each aggregate's events from 1, and keep its last number in `checker_counter.n`. A rollback also undoes
     // the increment, so the counters add up to the number of committed events.
@@ -85,7 +88,7 @@ async fn a_private_postgres_can_be_restarted_killed_and_failed_over(server: Serv
     let count = database.sql().value("SELECT count(*) FROM outbox").await;
     assert_eq!(count.as_deref(), Some("1"));
 
-    let standby = primary.start_standby(&[]).await;
+    let standby = primary.start_standby(/* settings */ &[]).await;
     primary.kill();
     standby.promote().await;
     let promoted = standby.cluster().connect(database.name()).await;

@@ -19,7 +19,7 @@ pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
     /// The connection to the outbox, and to the stored state of the *group*: the relays that share the outbox.
     connection: GroupConnection,
-    /// The stored state of each shard to wait for.
+    /// For each shard to wait for, the partition of the state table that holds its lease and its parked events.
     shards: Vec<StatePartition>,
 }
 
@@ -31,6 +31,7 @@ impl WrittenRows {
     ) -> Result<Self, Failure> {
         let time = Timestamp::now();
         let connection = GroupConnection::open(cassandra).await?;
+        // `own_state` is the state of the selected shard, and `relay_states` lists those of all shards in the group.
         let shards = match config.shard_flag {
             Some(_) => vec![connection.own_state()],
             None => connection.registry.relay_states(&connection.group),

@@ -147,8 +147,8 @@ impl Redirect {
     ) -> Result<(), Failure> {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
         // A resent event must not overtake a parked event of its key. So first send a `Watch` order for the page's keys: the core replies
-        // with those that have parked events, and from then on sends its results to `reports`. The order could also ask the core to
-        // report when a live event completes an `incomplete` key, which is not needed here.
+        // with those that have parked events, and from then on sends its results to `reports`. The order's list `incomplete` subscribes to
+        // reports about newly delivered events of the listed keys. This module needs no such reports, so the list is empty.
         let (reply, watched) = oneshot::channel();
         let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =
@@ -165,6 +165,7 @@ impl Redirect {
             let has_failed = false;
             keys.omit(key, has_failed, progress);
         }
+        // Drop the events of keys with parked events. Those of keys that kept failing stay, so that each is counted as not sent.
         let has_parked_key = |event: &RedirectedEvent| {
             let omission = event.key.and_then(|key| keys.omitted.get(&key));
             omission.is_some_and(|&has_failed| !has_failed)
@@ -183,6 +184,7 @@ impl Redirect {
         });
         let order = ResendPage {
             requested_at: request.asked_at.to_string(),
+            // `extension` has the request's additional options, such as the destination that the operator has chosen.
             redirect_to: request.extension.to.clone(),
             events: events.collect(),
             // End the watch on these keys, which was only needed to learn which of them have parked events.
@@ -231,7 +233,7 @@ impl RedirectedKeys {
                 }
                 ResendResult::Failed(attempt) => {
                     let attempts = event.attempts.get_or_insert(Attempts::new(now));
-                    // Whether to give up also depends on how many of the page's events are failing.
+                    // If many of the page's events fail together, that suggests an outage, which does not use up this event's retries.
                     let is_out_of_retries =
                         attempts.record(&attempt, failed_count, page.initial_event_count, now);
                     if is_out_of_retries {
@@ -288,7 +290,8 @@ impl RedirectedKeys {
         }
 
         progress.rejected_keys.remove(&key);
-        // A key with parked events is not incomplete if none of its events was resent.
+        // Count the key as incomplete. The exception is a key that is omitted for its parked events before any event was resent, because
+        // the resend has then not touched it.
         if has_failed || self.has_begun(key) {
             progress.stopped += 1;
         }

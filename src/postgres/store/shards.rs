@@ -1,5 +1,6 @@
 //! Checks a shard's configuration against the stored state of its set, so that every row belongs to exactly one shard
-//! (docs/scaling.md). The submodules implement `reshard`.
+//! (docs/scaling.md). The submodules implement `reshard`: `handover` moves the outbox from the old shards to the new ones, and
+//! `transition` has the steps around that, such as cancelling a reshard or removing the slots of the replaced shards.
 //!
 //! All shards must agree on their number, which the configuration and the state call `of`, and on each table's *shard key*:
 //! the column and hash function that assign a row to a shard. `reshard` creates *pending* shards with another count, which do
@@ -83,7 +84,7 @@ pub async fn verify_count(
 ) -> Result<Members, Failure> {
     let Some(set) = &source.sharding.set_name else { return Ok(Members::default()) };
     let members = match Members::read(session, set).await {
-        // The caller cannot use the state either, and reports the missing privilege with its fix.
+        // The role may not read the stored state. The caller's own read of it will fail too, and reports that with a fix.
         Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Members::default(),
         members => members?,
     };
@@ -146,7 +147,7 @@ pub fn missing_state_failure(source: &PostgresConfig) -> Failure {
 }
 
 /// Returns the name of a set whose stored shards may not cover all rows of `table`, if there is one. Retention must not delete
-/// from the table then, because no shard may have sent the uncovered rows. `readers` are those of `all_relays` that read the table.
+/// from the table then, because the uncovered rows may never have been sent. `readers` are those of `all_relays` that read the table.
 pub fn incomplete_set<'a>(
     readers: &[&'a StoredState],
     all_relays: &[StoredState],

@@ -65,6 +65,7 @@ impl Router {
     /// Returns the columns and JSON members that [`Router::destination`] reads from rows of this shape. They need not belong
     /// to a key: [`KeyPart`] serves here only as a column index with a JSON path, which is empty for a whole column.
     pub fn destination_inputs(&self, shape: &Shape) -> Vec<KeyPart> {
+        // Of all the column references in the table's routes, keep those that decide which route matches or name its destination.
         let references = self.routes_for_table(shape).flat_map(RouteConfig::required_columns);
         let relevant =
             references.filter(|(_name, _location, affects_destination)| *affects_destination);
@@ -86,6 +87,7 @@ impl Router {
 
         let destination = target.destination(row, &mut self.name_cache)?;
         let mut key = target.key(row)?;
+        // A route with an Avro schema for its keys sends them in Avro's encoding.
         if let Some(avro) = &route.schemas.key {
             // The Avro encoder can also write the schema ID to the message's headers. It gets `None` for them, because only
             // the key's bytes are needed here.

@@ -1,6 +1,11 @@
 //! Tests setting up, recovering and removing a relay on real servers, with `init`, `check`, `recover` and `drop`.
 //!
 //! The tests are in the submodules. This file has the functions that run those commands and inspect their output.
+//!
+//! - `leftovers` covers the privileges and objects that `drop` leaves behind.
+//! - `mistakes` covers the safeguards against operator mistakes, such as a command that is aimed at the wrong relay.
+//! - `migration` covers the SQL that `init` prints for an application's schema migration tool.
+//! - `refusal` covers the servers, roles and slots that the commands refuse as unsuitable.
 
 use std::process::Output;
 
@@ -25,6 +30,7 @@ mod tls;
 
 /// Configures a relay with a stdout sink, so that `check` reports only on the database.
 fn stdout_settings(database: &Database) -> Settings {
+    // `Settings::new` configures a Kafka sink for the given topics. That sink is replaced here, so the topics are never used.
     Settings::new(database, &Topics::new(&kafka_brokers(), "setup"))
         .with("sinks", json!({"out": {"stdout": {}}}))
         .with("routes", json!([{"sink": "out"}]))

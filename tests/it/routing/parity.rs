@@ -5,6 +5,9 @@
 //!
 //! `Fixture::run_cases` writes the cases' rows, has the given function deliver them, and returns each case's `Outcome`:
 //! its records, and any failure. `Server::Oldest` is the oldest supported PostgreSQL version.
+//!
+//! `relays` runs Debezium or pgoutbox, and `record` removes from their records whatever differs from run to run. `migration_check`
+//! runs `pgoutbox verify --migration` instead of a relay, and `avro` has the tests of Avro records.
 
 mod record;
 mod case;
@@ -42,6 +45,7 @@ async fn a_polled_table_gives_the_same_records() {
     assert_only_listed_differences(&cases, &outcomes);
 }
 
+/// The notes that `pgoutbox import` prints to stderr must warn of the intended differences that each case lists.
 #[test]
 fn the_import_reports_every_difference() {
     let unreported_in_case = |case: &Case| {

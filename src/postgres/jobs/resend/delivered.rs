@@ -14,7 +14,7 @@ use crate::primitives::failure::Failure;
 
 /// The delay between two checks. The duration of the last check is added, to limit the load on the server.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// After this time without progress, the job reports that it is waiting.
+/// After this time without progress, the wait fails, so that the resend can report what it is waiting for.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until every row that the table has now is settled. Fails with a transient error if the relay stalls.
@@ -33,8 +33,8 @@ pub(super) async fn until_delivered(
             break;
         }
         let stored = StoredState::read(session, slot).await?;
-        // Give up if there is no stored state. The same applies if the state is outdated, because an older version of pgoutbox, which
-        // does not maintain it, has run the relay since it was written.
+        // Only the stored state can show that the rows are settled, so give up without it. `current_state` is also `None` if an older
+        // release of pgoutbox has run the relay in the meantime, because such a release does not keep the state up to date.
         let Some(state) = stored.as_ref().and_then(StoredState::current_state) else { break };
         if !rows.has_pending(session, state, table).await? {
             return Ok(());

@@ -1,8 +1,10 @@
 //! Holds the state of a *round*, one pass of the poller through all tables.
 //!
-//! A round reads the rows that its snapshot sees and the previous one does not, or else those whose status column is not
-//! set. Identity values cannot tell what is new, because a row with a low value may commit long after one with a high
-//! value. The progress that the tables share advances to the snapshot once every table has been read or pinned.
+//! Each round takes a PostgreSQL snapshot, and reads the rows that this snapshot sees and the previous round's does not. In a table
+//! that is polled by its status column, it reads the unmarked rows instead. A row's *identity value*, from the table's identity or
+//! serial column, only orders the read. It cannot tell what is new, because a low value may commit long after a high one.
+//!
+//! All unpinned tables share one stored progress. It advances to the round's snapshot once every table has been read or pinned.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -20,7 +22,7 @@ pub(super) struct Round {
     pub(super) snapshot_time: Option<String>,
     /// The tables still to read, in OID order.
     pub(super) tables: VecDeque<u32>,
-    /// The cached list of the current table's next rows.
+    /// Where to find the current table's next rows. They are listed in advance, so that each page need not search for them again.
     pub(super) listed_rows: RowPlaces,
     /// Whether the round has sent events, so that its progress should be stored promptly.
     pub(super) has_events: bool,
@@ -33,7 +35,7 @@ impl Round {
     pub(super) fn resume(state: &State, catalog: &Catalog) -> Option<Self> {
         let RoundCursor { to, oid, after } = state.checkpoint.round.clone()?;
         let later = catalog.tables.keys().copied().filter(|other| *other > oid);
-        // `after` is `None` if the cursor's table was read completely.
+        // The round stopped in the table `oid`. `after` is the last identity value that it read there, or `None` if it finished that table.
         let unfinished_table = after.is_some().then_some(oid);
         let tables = unfinished_table.into_iter().chain(later).collect();
         Some(Self { to, tables, has_events: true, ..Self::default() })
@@ -47,8 +49,8 @@ impl Round {
 
 /// The point at which an interrupted read of a table continues.
 ///
-/// Starting over could break a key's order. A read omits the rows whose events are parked, so it would send the key's earlier rows a
-/// second time, and they would queue behind the key's newer, parked event.
+/// Starting over could break a key's order. Suppose that the key's row 1 was delivered, and its row 2 is parked. A new read would
+/// return row 1 again, but omit row 2 as already parked. Row 1 would then queue behind row 2, and consumers would receive it last.
 #[derive(Clone, Debug)]
 pub(super) enum ReadCursor {
     /// A round's snapshot, and the identity value of the last row that was read.

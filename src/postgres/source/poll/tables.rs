@@ -4,6 +4,7 @@
 //!
 //! The poller's `catalog` describes the tables, and its `tables` track their reads and failures. `feed.ledger` holds the
 //! relay's state: `record` changes `ledger.state` at once, and the stored state when all events sent so far are settled.
+//! `polling` has the poller's configuration. A table is read in pages, and the *cursor* of an unfinished read says where it continues.
 
 use std::sync::Arc;
 
@@ -49,7 +50,8 @@ impl Poller {
         observed.reconcile(&source, &catalog);
         self.tables.forget_removed(&observed, &catalog);
 
-        // A different identity column (`order`), transaction ID column or pin changes what a read returns, and voids its cursor.
+        // A table's identity column (`order`), transaction ID column and pin determine which rows a read returns, and in which order.
+        // If one of them changes, the cursor of an unfinished read no longer says which rows are left.
         let has_changed = |oid: u32| {
             let read_settings = |state: &State| {
                 state.entry(oid).map(|entry| (entry.order, entry.xid_column, entry.pin.clone()))
@@ -57,7 +59,7 @@ impl Poller {
             read_settings(&observed) != read_settings(&ledger.state)
         };
         if self.tables.unfinished_reads().any(has_changed) {
-            // Request a new session, which does not continue from the void cursor.
+            // Request a new session, which does not continue from the invalid cursor.
             self.must_reopen = true;
         }
         let new_backfills: Vec<u32> = catalog
@@ -73,7 +75,7 @@ impl Poller {
             ledger.record(move |state| state.reconcile(&source, &catalog));
         }
         for oid in new_backfills {
-            // This makes the backfill look up anew which of the table's events are already parked.
+            // A backfill omits the rows whose events are already parked. Discard the cached list of those events, which may be outdated.
             self.tables.entry(oid).expect_backfill();
         }
         Ok(())
@@ -91,8 +93,9 @@ impl Poller {
         !self.tables.is_readable(table.oid, Instant::now())
     }
 
-    /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay in WAL mode
-    /// polls only until its slot exists, so it keeps the method that the state records.
+    /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay that is
+    /// configured to poll chooses by the table's columns. A relay in WAL mode polls only temporarily, until its slot exists, so it keeps
+    /// the choice that its state records. Fails if the table's columns are unsuitable.
     pub(super) fn polling_status_column(
         &self,
         table: &Table,
@@ -168,7 +171,8 @@ impl Poller {
                 "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
             )
         } else if table.may_select() {
-            // The role may read the table, but a stored row condition may refer to a column that no longer exists.
+            // The role may read the table. But the read also uses SQL conditions from the stored state, such as a row filter, and those may
+            // refer to a column that no longer exists. This adds a fix if that is the error.
             self.feed.ledger.state.with_undefined_column_fix(table.oid, failure)
         } else {
             failure.fix(table.select_fix(&self.polling.settings.user))

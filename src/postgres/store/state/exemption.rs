@@ -25,7 +25,7 @@ pub type CreatedRange = (Timestamp, Timestamp);
 pub enum LossCause {
     /// The relay could not store receipts, and discarded them.
     WriteFailure,
-    /// The slot may be ahead of the receipts that the promoted standby has.
+    /// A standby was promoted. It may lack the latest receipts, although the slot has passed their events and will not send them again.
     Failover,
 }
 
@@ -41,10 +41,11 @@ pub struct ReceiptLoss {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Exemption {
     pub loss: ReceiptLoss,
-    /// The table's progress before the loss. Only rows beyond it are exempt. It is `None` in an exemption for parked events,
-    /// whose rows count as processed before they have a receipt.
+    /// The table's progress before the loss. Only rows that were unprocessed at that time are exempt. It is `None` in an exemption for
+    /// parked events. Their rows count as processed once parked, but get a receipt only later, so this bound would exclude them.
     pub after: Option<Progress>,
-    /// A bound that follows every event whose receipt was lost. It is `None` until the running relay next writes the state.
+    /// A point after every event whose receipt was lost. Only rows that precede it are exempt. It is `None` until the running relay next
+    /// writes the state, and sets it with [`State::close_exemptions`].
     pub before: Option<ReceiptHorizon>,
     /// The creation times of the rows whose receipts were lost, as sorted ranges, or `None` if some are unknown.
     pub created: Option<Vec<CreatedRange>>,
@@ -150,7 +151,7 @@ impl State {
         self.add_exemption(oid, Exemption { loss, after: None, before: Some(now), created });
     }
 
-    /// Adds an exemption to a table, unless that has no receipt horizon, in which case none of its rows needs a receipt.
+    /// Adds an exemption to a table, if the table has a receipt horizon. Without one, none of its rows needs a receipt anyway.
     pub fn add_exemption(&mut self, oid: u32, exemption: Exemption) {
         if self.entry(oid).is_some_and(|it| it.horizon.is_some()) {
             self.edit_entry(oid, |entry| entry.add_exemption(exemption));

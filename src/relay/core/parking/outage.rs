@@ -26,10 +26,10 @@ pub(super) struct OutageState {
     /// Whether there was an outage at the last call of [`Parker::track_outage`].
     is_active: bool,
     grace_period_ends_at: Option<Instant>,
-    /// No probe can be read until the held events are stored, because they take the memory that the lookahead needs or
-    /// because the source is exhausted. They are then parked despite the outage.
+    /// Whether the held events keep the relay from reading any further event that could serve as a probe. Either they take the memory
+    /// that the lookahead needs, or the source waits for them to settle. The held events are then parked despite the outage.
     is_starved: bool,
-    /// The source reads nothing more until all its events are settled, as at the end of a backfill.
+    /// Whether the source is *exhausted*: it reads nothing more until all its events are settled, as at the end of a backfill.
     pub(super) is_source_exhausted: bool,
     /// The probes that failed because of their destination. They stay here until the lookahead takes them for a retry.
     pub(super) rejected_probes: Vec<Unsettled>,
@@ -42,7 +42,7 @@ impl Parker {
     }
 
     /// Why a sink accepts no events, or `None` if it is presumed to work because it is neither unreachable nor stalled.
-    /// A sink is *stalled* if a destination has failed after the sink's last acknowledgement, which was a while ago.
+    /// A sink is *stalled* if it has acknowledged nothing for a while, and one of its destinations has failed in that time.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
@@ -60,8 +60,8 @@ impl Parker {
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
     }
 
-    /// Whether any dead letters are in memory. They are parked even during an outage, so the window will then have room
-    /// without a lookahead.
+    /// Whether any dead letters are in memory. Unlike other events, they are parked even during an outage. That frees room in the window,
+    /// so the core need not start a lookahead in order to read on.
     pub(in crate::relay::core) fn will_park_dead_letters(&self, cx: &Context<'_>) -> bool {
         self.queues.holds_dead_letters()
             || cx.pipeline.dispatch.sinks().any(SinkDispatcher::has_unstored_dead_letters)
@@ -102,7 +102,8 @@ impl Parker {
         let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))
             && !self.outage.is_starved
             && !self.has_skip_request();
-        // The allowance is 0 until the WAL budget is exceeded, and then depends on how much WAL parking releases.
+        // While parking is suspended, events are parked only to let the slot release WAL. `pressure.allowance` is the number of bytes
+        // permitted for that purpose, which is 0 until the slot retains more than the WAL budget.
         if is_suspended { cx.pipeline.pressure.allowance } else { u64::MAX }
     }
 }

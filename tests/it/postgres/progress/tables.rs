@@ -24,7 +24,11 @@ use super::fixture::{
 };
 use crate::support::{Relay, code_spans};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail:
+// - `never_pin` lets a table's progress advance although the slot may have missed some of its rows.
+// - `skip_gate` streams a table's rows without first checking whether its publication has changed.
+// - `trust_new_tables` counts the existing rows of a new table as processed.
+// - `backfill_unordered` starts a backfill automatically although the table has no order column.
 scenarios!(
     a_publication_gap_is_backfilled unless "never_pin",
     no_row_overtakes_a_brief_gap unless "skip_gate",
@@ -65,6 +69,7 @@ async fn a_publication_gap_is_backfilled(fixture: Fixture) -> ScenarioResult {
     Ok(())
 }
 
+/// The table leaves and rejoins the publication within one transaction, so the slot misses event 2 but has event 3.
 async fn no_row_overtakes_a_brief_gap(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     let relay = fixture.start_relay().await;
@@ -135,6 +140,7 @@ async fn a_gap_without_an_order_column_is_reported_until_recover(
     }
     expect_equal(&fixture.rows_left_after_clean("outbox").await, &[1, 2])?;
 
+    // Run the suggested `recover` command. Its backfill sends event 1, which therefore arrives after event 2.
     Relay::run_command_line(&fixture.settings, &code_spans(gap["fix"].as_str().unwrap())[0]);
     relay.wait_status("the gap to close", |status| status["monitor"]["gaps"] == json!([])).await;
     expect_first_deliveries(&relay, &[2, 1]).await
@@ -164,11 +170,14 @@ async fn a_table_added_during_a_rollout_is_sent_from_the_time_of_init(
 /// Retention keeps a row that a second relay has not processed. Removing the table from that relay's configuration is
 /// not enough to release the row; that takes `init --prune`.
 async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) -> ScenarioResult {
+    // `second_relay_settings` copies the fixture's current settings, with another slot and publication. This copy lists only `outbox`,
+    // whereas the second relay is first initialized with the pattern.
     let second_without_pattern = fixture.second_relay_settings();
     fixture.set_source_option("tables", json!(["public.outbox*"]));
     let (succeeded, _) = fixture.try_admin_command(&fixture.second_relay_settings(), &["init"]);
     assert!(succeeded);
     fixture.run_sql(&[CREATE_SECOND_OUTBOX, &insert_event_sql("outbox_2", 1)].join(";")).await;
+    // The first relay's `init` skips the existing row, so only the second relay still needs it.
     fixture.admin_command(&["init"]);
     expect_equal(&fixture.rows_left_after_clean("outbox_2").await, &[1])?;
 
@@ -184,6 +193,7 @@ async fn another_relays_tenant_is_kept_until_it_is_pruned(mut fixture: Fixture) 
 /// The second relay's row filter matches no row, but its stored progress, the snapshot `published_to`, must still advance.
 async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql("CREATE PUBLICATION second FOR TABLE outbox WHERE (type = 'other') WITH (publish = 'insert')").await;
+    // These settings use the slot and the publication `second`.
     let second = fixture.second_relay_settings();
     fixture.admin_command(&["init"]);
     let (succeeded, _) = fixture.try_admin_command(&second, &["init"]);
@@ -196,7 +206,8 @@ async fn a_relay_without_events_does_not_block_cleaning(fixture: Fixture) -> Sce
     fixture.wait_for_sql("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
     fixture.clean_until_empty("outbox").await;
 
-    // Both relays must then become idle: one relay's writes of its state must not cause writes by the other.
+    // Both relays must then become idle: one relay's writes of its state must not cause writes by the other. Six seconds without a
+    // write count as idle.
     fixture
         .wait_for_sql("SELECT max(updated_at) < now() - interval '6 s' FROM pgoutbox.relay")
         .await;

@@ -6,6 +6,7 @@
 //!
 //! The fixture has a database and the settings of a relay that prints its events. Its `init` creates the outbox and the schedule
 //! table. `wait_for_event_types` waits for the given total number of events, and returns their types. `check` runs `pgoutbox check`.
+//! The string passed to `wait_status` or `wait_until` only labels the wait in a timeout's message.
 
 use serde_json::json;
 
@@ -34,6 +35,7 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     subscriber.wait_for_scheduled_row("event_type = 'due'").await;
 
     let mut relay = Relay::start(&subscriber.settings);
+    // The relay's log and its status must both name the subscription that keeps it from moving the due rows.
     relay.wait_for_log(&["subscription `move`", "only the publisher's relay"]).await;
     relay
         .wait_status("it", |status| status["monitor"]["schedules"][0]["subscription"] == "move")
@@ -48,7 +50,8 @@ async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server
     subscriber.run_sql("DROP SUBSCRIPTION move").await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["due"]);
 
-    // Logical replication does not copy sequences, so `check` warns and `init` advances the sequence of `schedule_id`.
+    // Logical replication does not copy sequences, so that of the schedule table's column `schedule_id` is behind the copied rows.
+    // `check` warns about it, and `init` advances it. `check` gets another HTTP port, because the running relay has the configured one.
     let findings = check(&subscriber.settings.clone().with_free_http_port()).await;
     assert!(findings.expect_finding_and_get_fix("warning", &["`schedule_id`"]).contains("setval"));
     assert!(subscriber.init().unwrap().contains("advanced"));

@@ -72,7 +72,7 @@ async fn heartbeats_retain_no_wal(server: Server) {
     wait_until("the WAL to be removed", async || {
         emit_heartbeats(&database).await;
         database.sql().run("CHECKPOINT").await;
-        // The limit is `max_wal_size` plus two segments.
+        // The limit is the 48 MiB of `max_wal_size`, plus two segments of 16 MiB.
         let is_small = "SELECT sum(size) <= 80 * 1024 * 1024 FROM pg_ls_waldir()";
         (database.sql().value(is_small).await.as_deref() == Some("t")).then_some(())
     })

@@ -10,7 +10,7 @@ use crate::support::{Reader, Relay, Server, deduplicated_texts, wait_until};
 
 on_postgres!(a_backlog_is_delivered_no_faster_than_max_rate);
 
-/// How many events the rate limiter may release at once, at the rate of this test.
+/// How far the count may run ahead of the rate. The limiter releases up to 50 ms of events at once, which is 2 here, and 1 is a margin.
 const MAX_BURST_EVENTS: f64 = 3.0;
 
 /// A relay that may send 40 events per second starts with a backlog of 200. No sample of its delivery count exceeds the

@@ -50,6 +50,7 @@ async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql
     insert(sql, "tenant_b", "before").await;
     migration.run(begin_sql).await;
     let mut relay = Relay::streaming(&settings).await;
+    // Delivering these later rows moves the relay's progress past the transaction of `before`, which it cannot read yet.
     for payload in ["one", "two"] {
         insert(sql, "tenant_a", payload).await;
         wait_delivered(&relay, payload).await;
@@ -57,6 +58,7 @@ async fn assert_migration_loses_nothing(server: Server, begin_sql: &str, end_sql
     assert!(relay.terminate().await.success());
 
     migration.run(end_sql).await;
+    // The command must succeed, and must keep the undelivered row `before`.
     assert!(try_clean(&database, &settings));
     assert_eq!(count_rows(&database, "tenant_b").await, 1);
 
