@@ -3,9 +3,11 @@
 //! A route is *bound* once per shape, which resolves its column names to indexes. A row may have been written before a
 //! column was added, so a header whose column the shape lacks is omitted.
 //!
-//! Besides the configured headers, a message can get headers from two columns of its row: the one that the setting
-//! `headers_from` names, and one that the Cassandra source appends. The second always holds *pairs*, and the first can.
-//! Pairs are a list of names with binary values, encoded as a Cassandra map.
+//! Besides the configured headers, a message can get headers from two columns of its row:
+//!
+//! - The column that the setting `headers_from` names. It holds a JSON object or *pairs*, which are a list of names with binary
+//!   values, encoded as a Cassandra map.
+//! - A column of pairs that the Cassandra source appends to each row.
 //!
 //! An [`Encoder`] renders a template for a row, through a Kafka Connect converter if the route has configured one.
 
@@ -90,6 +92,7 @@ impl Route {
             }
         });
 
+        // Each configured header is a name and a template. Its position in the list is also its index in `header_names`.
         let headers = (0..=u8::MAX).zip(&config.headers);
         let converters = &config.message.converters;
         let headers = headers.filter_map(|(index, (_, text))| {
@@ -129,6 +132,7 @@ impl Route {
         let cloudevents_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
 
         let mut header_names = names.chain(cloudevents_names).collect();
+        // This call and `TraceContext::bind` below append the names of the headers that they add to messages.
         let schemas = RouteSchemas::bind(config, &mut header_names);
         let has_avro_value = schemas.value.is_some();
         if has_avro_value {

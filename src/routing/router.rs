@@ -98,7 +98,7 @@ pub struct Router {
     /// The policy for undeliverable events that have no route.
     unmatched_policy: RejectionPolicy,
     plans: PlanCache,
-    /// The recently rendered destination names.
+    /// The destination names, such as topics, that were recently built from the routes' templates.
     name_cache: NameCache,
 }
 
@@ -136,8 +136,8 @@ impl Router {
             }
             (Ok(RowOutcome::Dropped(route)), _) => return Routed::Dropped(event.clone(), route),
             (Ok(RowOutcome::Unmatched), _) => return Routed::Unmatched(event.clone()),
-            // A row over `max_event_size` is never delivered. `route_row` reports at most the first discarded value that it
-            // reads, whereas `size_error` names the largest one, which explains the cause better.
+            // The source discards values of a row that exceeds `max_event_size`, and such a row is never delivered. An error from
+            // `route_row` names whichever discarded value it read first. `size_error` names the largest, which explains the cause better.
             (Ok(RowOutcome::Deliver(_)) | Err(RoutingError::TooLarge { .. }), Some(size_error)) => {
                 size_error
             }
@@ -442,7 +442,8 @@ fn undeliverable(
     })
 }
 
-/// Returns whether the shape is that of logical messages with unreadable content. Only those can lack a payload column.
+/// Returns whether the shape is that of logical messages with unreadable content. A missing payload identifies them, because every
+/// outbox table is required to have a payload column.
 fn is_unreadable_message(shape: &Shape) -> bool {
     *shape.role(Role::Payload) == RoleSource::Missing
 }

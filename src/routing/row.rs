@@ -219,7 +219,7 @@ impl<'e> Row<'e> {
                 Timestamp::from_micros(self.transaction.commit_time_micros).to_string()
             }
             ValueSource::Xid => self.transaction.xid.to_string(),
-            // Filters always work on a value's message format, so both methods give the same result.
+            // A filter's input is always formatted as by `message_bytes`, so a filtered value has no separate text format.
             ValueSource::Filtered(..) => return self.message_bytes(source),
         };
         Ok(Some(Cow::Owned(formatted.into_bytes())))
@@ -385,6 +385,7 @@ fn iso_8601(text: &[u8]) -> Vec<u8> {
         text.strip_suffix(b"+00").and_then(|text| text.split_at_checked(DATE_BYTES));
     match date_and_time {
         Some((date, [b' ', time @ ..])) => {
+            // PostgreSQL omits trailing zeros, so append the part of `.000000` that the time lacks.
             let fraction_bytes = time.len().saturating_sub(TIME_BYTES);
             let padding = ZERO_FRACTION.get(fraction_bytes..).unwrap_or_default();
             [date, b"T", time, padding, b"Z"].concat()

@@ -31,6 +31,7 @@ impl Walk<'_> {
         table: usize,
         action: impl FnOnce(&mut Self) -> Result<bool>,
     ) -> Result<bool> {
+        // This is the name of the action that the walk is running, for the log and for error messages.
         let name = self.action;
         self.end_all_faults()?;
         self.write_to(Some(table), Kind::Plain, HISTORY_ROWS)?;
@@ -116,8 +117,8 @@ impl Walk<'_> {
             slots.join(",")
         );
 
-        // Check 40 times, 75 ms apart. Commit a few events now and then, because an idle relay stores no progress. A timeout is no error,
-        // because a relay that uses a status column needs no snapshot.
+        // Check 40 times, 75 ms apart. `write` commits a few random events now and then, because an idle relay stores no progress.
+        // A timeout is no error: a relay that polls by a status column records its progress in the rows, so its snapshot need not advance.
         for round in 0..40 {
             if round % 10 == 0 {
                 self.write()?;

@@ -28,7 +28,8 @@ pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
 
     let default_partition =
         TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
-    // The primary key of a partitioned table must include the partition key, so it becomes `(id, created_at)`.
+    // The primary key of a partitioned table must include the partition key, so it becomes `(id, created_at)`. `fill_template` replaces
+    // the first text of each pair with the second. The template declares `id uuid PRIMARY KEY DEFAULT …`, and ends with the line `);`.
     let create_table = fill_template(
         OUTBOX_TABLE_TEMPLATE,
         &[

@@ -3,8 +3,9 @@
 //! A [`Progress`] *covers* a row, which makes it processed, if one of these holds:
 //!
 //! - Its snapshot sees the row's `xid` column, which holds the ID of the inserting transaction.
-//! - The row's `xmin` precedes the *progress horizon*.
-//! - The row is within the *baseline*, which bounds the old rows whose `xid` is NULL or comes from another server.
+//! - The row's `xmin` precedes the *progress horizon*, a transaction ID before which all writes have been read.
+//! - The row is within the *baseline*. The snapshot cannot judge old rows whose `xid` is NULL or was copied from another server, so the
+//!   baseline describes them by bounds on their column values.
 //!
 //! docs/internals/design.md has examples.
 
@@ -91,6 +92,7 @@ impl Progress {
             _ => return self.past_horizon_and_baseline_sql(table),
         };
         let xid = escape_identifier(xid);
+        // `unseen_conditions` lists the ways in which the snapshot can fail to see a transaction: it began later, or was still running.
         format!(
             "(({} OR {xid} IS NULL) AND {})",
             self.snapshot.unseen_conditions(&xid).join(" OR "),
@@ -116,7 +118,7 @@ impl Progress {
     pub fn past_horizon_sql(&self) -> String {
         match self.effective_horizon() {
             0 => "true".to_owned(),
-            // The `xmin` is in that range if it is fewer transactions past the horizon than the next transaction ID is.
+            // `xmin` has 32 bits and wraps around, so compare distances: `(xmin - horizon) mod 2^32 < next transaction ID - horizon`.
             horizon => format!(
                 "({} < (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint - {horizon}))",
                 self.xmin_distance_sql()

@@ -17,7 +17,8 @@ const REJECTION_REPORT_TIME: Duration = Duration::from_secs(10);
 pub(super) struct ThrottleTimes {
     /// The broker IDs and throttle times that the monitor has not taken yet.
     delays: Vec<(i32, Duration)>,
-    /// When a write was last rejected because its delay would have exceeded the request's timeout.
+    /// When a broker last rejected a write for exceeding a quota. Azure Event Hubs does that if throttling the write would take longer
+    /// than the request's timeout.
     rejected_at: Option<Instant>,
 }
 

@@ -108,7 +108,7 @@ async fn check_future_partitions(
     let subject = format!("partitions of `{table}`");
     let is_tomorrow_missing = missing.tomorrow;
     if !is_tomorrow_missing {
-        // Partitions are created for today, and for a fixed number of days ahead.
+        // Partitions are created for today, and for a fixed number of days ahead. `missing.days` counts the days that lack one.
         let expected_days = i64::from(PARTITION_DAYS_AHEAD) + 1;
         let existing_days = expected_days - missing.days;
         let message = format!("exist for {}", counted(existing_days.unsigned_abs(), "day"));

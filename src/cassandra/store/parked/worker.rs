@@ -95,6 +95,7 @@ impl ParkedStore {
         page: u64,
         topics: &[String],
     ) -> Result<u64, Failure> {
+        // A record's `origin` is the topic and the ID of its outbox row. Rows of other topics are not read again, so their events stay.
         let is_read_again = |record: &ParkedRecord| {
             record.origin().is_some_and(|(topic, _)| topics.contains(&topic))
         };
@@ -155,6 +156,7 @@ impl ParkedStore {
                 }
                 StoreJob::Remove(places, dead) => match self.remove(&places, &dead).await {
                     Ok(()) => StoreAnswer::Removed {
+                        // `places` includes the dead letters in `dead`, which stay in the store.
                         events: places.len().saturating_sub(dead.len()),
                         barrier: None,
                     },
@@ -188,8 +190,8 @@ impl ParkedStore {
         }
     }
 
-    /// Stores events, or updates those that are already stored. An oversized event is reported as `missing`, and so are the
-    /// later events of its queue, which must not overtake it.
+    /// Stores events, or updates those that are already stored. The outcome's `missing` lists the events that were not stored:
+    /// each oversized event, and the later events of its queue, which must not overtake it.
     async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkOutcome, WriteError> {
         let mut changes = Changes::default();
         let mut missing = Vec::<&ParkedEvent>::new();
@@ -266,7 +268,8 @@ impl ParkedStore {
         dead: &[(Place, Refusal)],
     ) -> Result<(), WriteError> {
         let written = dead.iter().filter_map(|(place, refusal)| {
-            // `letter` is set if the event has yet to reach its dead-letter destination. It then keeps waiting.
+            // `refusal.letter` is set if the event must still be sent to a dead-letter destination, so the event stays parked until then.
+            // Otherwise it becomes `Dead`, which keeps it in the store without further retries.
             let new_state = if refusal.letter.is_none() { Some(ParkedState::Dead) } else { None };
             self.prepare_rejection(*place, refusal, new_state)
         });
@@ -412,6 +415,7 @@ impl ParkedStore {
             }
         }
 
+        // Update the index, and rebuild from it the set of rows that the source must omit.
         let records = &mut self.index.records;
         records.extend(written.into_iter().map(|(place, record, _)| (place, record)));
         records.retain(|place, _| !removed.contains(place));

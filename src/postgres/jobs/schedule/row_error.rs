@@ -1,7 +1,7 @@
 //! Redacts the `error` column of a schedule table for status output and logs.
 //!
-//! The column says why a row could not be moved to the outbox, as `SQLSTATE: message`. The server's message can quote the
-//! payload, so it is never shown.
+//! A schedule table holds future events until they are due. Its column `error` says why a due row could not be moved to the outbox, as
+//! `SQLSTATE: message`. The server's message can quote the payload, so it is never shown.
 
 use serde::Deserialize;
 
@@ -54,6 +54,7 @@ impl ScheduleTable {
         if code.starts_with("23") {
             let rows: Vec<NamedObject> =
                 session.fetch(&self.error_context(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
+            // PostgreSQL's message has the object's name in double quotes. If it names several, the query's order prefers a constraint.
             let mut names = rows.iter().map(|row| row.name.as_str());
             let named = names.find(|name| message.contains(&format!("\"{name}\"")));
             object = named.map(|name| format!(" on `{name}`")).unwrap_or_default();

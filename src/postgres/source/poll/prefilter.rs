@@ -1,6 +1,7 @@
 //! Finds the tables that have no new rows, so that a poller with many tables can skip them.
 //!
-//! It uses prepared statements, because planning is most of the cost of the ordinary query in [`probe`](super::probe).
+//! The poller normally checks its tables for new rows with the query in [`probe`](super::probe), most of whose cost is planning. This
+//! filter runs before that query, and avoids the planning by using prepared statements.
 //! It is disabled behind a connection pooler, where the statements would stay in SQL sessions that other clients use.
 
 use std::collections::BTreeSet;
@@ -16,7 +17,8 @@ use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for new rows";
-/// A generic plan is reused between executions. The short lock timeout keeps a locked table from delaying the others.
+/// `LOOKUP` makes the planner prefer indexes, and a generic plan is reused between executions. The short lock timeout keeps a locked
+/// table from delaying the others.
 const LIMITS: Limits =
     Limits::LOOKUP.with(QuerySetting::GenericPlan).with_lock(Duration::from_millis(20));
 /// These errors mean that a prepared statement is missing or exists already, which reveals an undetected pooler.

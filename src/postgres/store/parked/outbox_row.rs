@@ -67,9 +67,9 @@ pub(super) async fn read_values(
 ///
 /// The query considers the stored events of all tables, because `table` may have had another name when they were parked. The ID
 /// column may have been renamed too. So if an event has no column with the current name, the second half of the `UNION` returns
-/// each of its values that has the ID's type.
+/// each of its values that has the ID's type. One of those is the ID, and the others at worst keep a few more rows.
 pub fn referenced_ids_sql(table: &Table) -> String {
-    // An empty schema stands for a logical message, which has no outbox row.
+    // `column_lengths` is NULL unless a value was omitted. An empty schema stands for a logical message, which has no outbox row.
     let omits_values = "table_schema <> '' AND column_lengths IS NOT NULL";
     format!(
         "{} UNION ALL
@@ -197,6 +197,7 @@ async fn row_lookup_sql(
             ));
         }
     }
+    // The subquery repeats the lookup, so that a row is selected only if it is the sole match.
     Ok(Some(format!("{from_where} AND (SELECT count(*) {from_where}) = 1")))
 }
 

@@ -74,8 +74,8 @@ pub struct TableEntry {
     pub progress: Progress,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<Pin>,
-    /// A summary of the catalog rows that put the table in the publication, or `None` if that does not cover it. If the
-    /// summary changes, the slot may have omitted rows.
+    /// A summary of the catalog rows that put the table in the publication, or `None` if the publication does not cover the table.
+    /// If the summary changes, the slot may have omitted rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
     /// The `attnum` of the order column, if there is one. Stored order values refer to this column.
@@ -83,9 +83,9 @@ pub struct TableEntry {
     /// The `attnum` of the `xid` column, or 0 if there is none. It is `None` if an earlier release wrote the entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xid_column: Option<i16>,
-    /// The polled partitions whose names match a configured pattern. If one is detached, it becomes an outbox table of its own, and
-    /// takes its progress from this list. Only polling verifies which partitions it has read, so the list is cleared when another
-    /// kind of read advances `progress`.
+    /// This table's partitions whose own names match a configured pattern. If such a partition is detached, it becomes an outbox table of
+    /// its own, and this list tells which of its rows were already processed through the parent. That requires proof that it was attached
+    /// during each read. Only polling checks this, so the list is cleared when another kind of read advances `progress`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub partitions: Partitions,
     /// If this table is a detached partition, the OID and name of its former parent.
@@ -94,26 +94,30 @@ pub struct TableEntry {
     /// The SQL condition for the rows that are this relay's events. It still applies after the publication is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// If `filter` is a shard's predicate, the column and hash function that it uses. It is never replaced by a key that assigns
-    /// rows differently.
+    /// If `filter` is a shard's predicate, the column and hash function that it uses. The recorded key is kept even if the table
+    /// or the configuration now assigns rows to shards differently, so that such a change can be detected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<ShardKey>,
     /// The status column by which the table is polled. If this is set, it decides which rows are processed, not `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<StatusColumn>,
-    /// The processed rows that could not be marked when polling by `mark` began, because they were locked. They are not sent
-    /// again. Each pair is the text that identifies the row, and a hash of its event.
+    /// When a relay switches to polling by the status column, it marks the rows that it has already processed. These are the rows that
+    /// it could not mark because they were locked. They are not sent again.
+    /// Each pair is the text that identifies the row, and a hash of its event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmarked: Vec<(String, String)>,
-    /// The record of the table's latest backfill, for as long as that may have to be repeated. A repeat is needed if the slot sends
-    /// an old backfilled row again, but not the later rows of its key.
+    /// What is needed to repeat the table's latest backfill. The slot may still stream some of the backfilled rows. If it sends an old row
+    /// but lacks the later rows of its key, consumers receive the old event last, and only a repeat corrects that. The record is kept for
+    /// as long as this can happen.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub closed_gap: Option<Box<ClosedGap>>,
-    /// How many times `recover` has requested the table's processed rows again, or `None` if it never has.
+    /// How many times `recover` has requested the table's processed rows again, or `None` if it never has. Sinks put the count into their
+    /// deduplication IDs, so that receivers do not discard those rows as duplicates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recoveries: Option<u32>,
-    /// Records of the rows that were not sent because of a status such as `failed`. If one of them is later reset to the
-    /// status that is configured as `unsent`, it looks like a delivered row, but must be neither marked nor deleted.
+    /// Records of the *leftovers*: rows that were not sent because their status column had a value such as `failed`, rather than the
+    /// configured value for unsent rows. The progress has passed them. So if one is later reset to unsent, it looks like a delivered row
+    /// that only awaits marking. These records keep it from being marked or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<Leftovers>,
     /// The table's receipt horizon, or `None` while none of its rows needs a receipt.
@@ -169,7 +173,8 @@ pub enum Repair {
 pub struct Selection {
     /// An SQL condition for the rows to send.
     pub condition: String,
-    /// The condition applies only to the rows that this progress covers, so it excludes no later row. `None` applies it to all.
+    /// The rows to which the condition applies. Rows that were written after this progress are sent whether or not they meet the condition.
+    /// With `None`, it applies to all rows.
     pub scope: Option<Progress>,
 }
 
@@ -192,7 +197,7 @@ pub struct BackfillTarget {
     /// The number of rows to send, only for reporting progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
-    /// The leftovers that were found while measuring. They move to [`TableEntry::leftovers`] when the target is stored.
+    /// The leftovers that the backfill's survey has found. They move to [`TableEntry::leftovers`] when the target is stored.
     #[serde(skip)]
     pub leftovers: Option<Leftovers>,
 }
@@ -200,7 +205,7 @@ pub struct BackfillTarget {
 impl Registry {
     /// Whether some configuration of the relay reads a table of this name.
     pub fn matches(&self, name: &TableName) -> bool {
-        // An invalid pattern matches everything, which errs on the side of keeping rows.
+        // An invalid pattern matches everything. That is the safe choice, because retention keeps the rows that this relay may still read.
         let is_match = |pattern: &str, text: &str| {
             Regex::new(pattern).map_or(true, |regex| regex.is_match(text))
         };
@@ -266,8 +271,8 @@ impl Pin {
 }
 
 impl BackfillTarget {
-    /// Returns the first and last order value that the backfill reads. It leaves later rows to the source, which has them in
-    /// commit order.
+    /// Returns the first and last order value that the backfill reads. Later rows are left to the regular streaming or polling,
+    /// which has them in commit order. The sabotage removes the upper bound.
     pub fn bounds(&self) -> Option<(i64, i64)> {
         let is_unbounded = sabotage::active(Fault::UnboundedBackfill);
         self.range.map(|(first, last)| (first, if is_unbounded { i64::MAX } else { last }))

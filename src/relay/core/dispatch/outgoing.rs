@@ -14,6 +14,9 @@
 //! *withdraw* events is to make the sink's client give up those in flight. The sink then reports a *reset*, which puts
 //! every delivery in flight back into its lane.
 //!
+//! A *circuit breaker* opens when a destination, a Kafka partition or the whole sink keeps failing. `breakers.why_open` then returns
+//! that failure for the affected events. An [`Unsettled`] is a routed event together with its [`Origin`].
+//!
 //! [`reports`] handles the sink's answers, and [`status`] describes the sink to operators.
 
 mod reports;
@@ -103,6 +106,7 @@ impl SinkDispatcher {
             blocked: BlockedDestinations::new(name.clone()),
             breakers: Breakers::new(name.clone(), sink.concurrency()),
             slots: sink.concurrency().map(RequestSlots::new),
+            // The module `returned` has the retry policy for events that the sink hands back undelivered.
             retry_budget: returned::RETRY_BUDGET,
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
@@ -124,8 +128,10 @@ impl SinkDispatcher {
         }
     }
 
-    /// Enables adaptive batching, unless the sink has a rate limit, which already sends events in bursts. Batching also
-    /// sorts the events by lane, so the first lanes would use up each burst, and the last ones would never get a turn.
+    /// Enables adaptive batching, which delays events by up to `max_delay` to form larger requests, unless the sink has a rate limit.
+    ///
+    /// The rate limiter already releases events in bursts. Combining the two would also starve some lanes: batching sorts the events by
+    /// lane, so the first lanes would use up each burst.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
         self.batching = self.rate_limiter.is_none().then(|| Batching::new(max_delay));
     }
@@ -375,6 +381,7 @@ impl SinkDispatcher {
         } else {
             None
         };
+        // A full sink could not use a request slot, so no timer is needed. It reports when it has room again.
         let slot_due = if self.is_sink_full {
             None
         } else {
@@ -406,6 +413,7 @@ impl SinkDispatcher {
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
         let batching_allows_sending = match &mut self.batching {
             Some(batching) => {
+                // A request has finished once its delivery has left `order`. `release` then decides whether to send more now.
                 batching.forget_finished_requests(|id| self.order.get(id).is_some(), now);
                 batching.release(load, now)
             }
@@ -442,6 +450,8 @@ impl SinkDispatcher {
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {
             let lane = None; // A sink with request slots has no partition breakers.
             let is_retry = origin.retry().is_some();
+            // A delivery is likely to fail if its key's last attempt has failed, or if it is a retry while its breaker is open. Such probes
+            // get only a share of the slots, so that they cannot crowd out the other events.
             let is_probe = self.breakers.has_key_failed(event)
                 || (is_retry && self.breakers.why_open(event, lane).is_some());
             slots.push(id, &event.destination, is_probe);

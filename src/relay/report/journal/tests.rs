@@ -57,7 +57,7 @@ fn event_sampling_needs_quota_and_is_bounded() {
     let last = journal.last_number();
     assert!(journal.events_after(last).is_empty());
 
-    // Undelivered events have a quota of their own.
+    // The acknowledged events have used up their quota, but a rejected event is still sampled, because undelivered events have their own.
     offer_event(&journal, "b", SampledOutcome::Refused);
     let [event] = &journal.events_after(last)[..] else { panic!("one event") };
     // Payloads are left out by default.
@@ -72,7 +72,7 @@ fn a_sampled_event_has_its_payload_if_allowed_and_a_truncated_id() {
     offer_event(&journal, &"x".repeat(10_000), SampledOutcome::Dropped);
     let [event] = &journal.events_after(0)[..] else { panic!("one event") };
     assert_eq!(event.payload.as_deref(), Some("secret"));
-    // An ID is truncated to 200 bytes and an ellipsis.
+    // An ID is truncated to 200 bytes and an ellipsis, so 300 is a loose upper bound.
     assert!(event.id.len() < 300, "{}", event.id.len());
 }
 
@@ -85,7 +85,7 @@ fn the_activity_log_truncates_texts_and_evicts_the_oldest_entries() {
     let entries = journal.activity_after(0);
     assert_eq!(entries.len(), MAX_ACTIVITY_ENTRIES);
     assert!(entries.last().unwrap().text.starts_with("999ü"));
-    // A text is truncated to 500 characters, and `ü` takes two bytes.
+    // A text is truncated to 500 characters, and `ü` takes two bytes. That makes about 1,000 bytes, and the rest is a margin.
     assert!(entries.iter().all(|it| it.text.len() < 1100));
 }
 
@@ -106,7 +106,8 @@ fn merging_chart_points_preserves_the_event_count_and_the_highest_p99() {
     }
     assert_eq!(hour.points().count(), 200, "a point a second at first");
 
-    // One latency spike is followed by almost an hour. Beyond 240 points, they are merged in pairs.
+    // Add one latency spike of 9 s, and then almost an hour of ordinary points. Whenever the history exceeds 240 points, it merges them
+    // in pairs, which leaves about 120.
     hour.push(point_at(200, 1, 9.0));
     for second in 201..3700 {
         hour.push(point_at(second, 1, 0.1));

@@ -55,8 +55,10 @@ impl TopicMonitor {
         is_connected && self.health.is_available()
     }
 
-    /// Records that a broker has answered a lookup or a probe, which ends any outage. Carry out the resulting actions before
-    /// passing a topic's metadata to [`Self::on_topic_answer`]. That method reports stalls, so the outage must first be deducted from the waits.
+    /// Records that a broker has answered a lookup or a probe, which ends any outage.
+    ///
+    /// The outage is subtracted from the time that each partition has waited for an acknowledgement. The caller must carry out that action
+    /// before it passes a topic's metadata to [`Self::on_topic_answer`], which would otherwise report those partitions as stalled.
     pub fn on_broker_answered(&mut self, now: Instant) {
         if let Some(outage) = self.outage_to_deduct(now) {
             self.actions.push(MonitorAction::DeductOutage(outage));
@@ -122,6 +124,7 @@ impl TopicMonitor {
             return;
         }
 
+        // `resume` returns true only if the sink was refusing events after a withdrawal, and a broker has answered since.
         let has_resumed = self.health.resume();
         if has_resumed {
             // Remove any block of the whole sink, whose topic is `None`, regardless of the condition that would end it. A block that lasts until
@@ -140,8 +143,9 @@ impl TopicMonitor {
             // reconnect.
             return Some(Duration::MAX);
         }
-        // Lookups failed only briefly, perhaps because one went to a hanging broker. Deduct only the time since the first of them was sent, which
-        // was one timeout before it failed. Deducting the entire wait each time would keep that broker's partitions from ever timing out.
+        // Lookups failed only briefly, perhaps because they went to one hanging broker in a working cluster. If each such failure reset the
+        // waits, that broker's partitions would never time out. So deduct only the time since the first failed lookup was sent, which was
+        // `LOOKUP_TIMEOUT` before its failure.
         Some(now.saturating_duration_since(first_failure) + LOOKUP_TIMEOUT)
     }
 

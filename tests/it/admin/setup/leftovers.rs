@@ -1,6 +1,7 @@
 //! Tests the privileges and objects that `pgoutbox drop` leaves behind, and the statements that it prints to remove them.
 //!
-//! The relay's role has the name of the test's database. `init` and `run_drop_ok` take additional command-line arguments.
+//! The relay's role has the name of the test's database. `init` and `run_drop_ok` run `pgoutbox init` and `pgoutbox drop` as the
+//! administrator, with additional arguments. They assert that the command succeeds, and return its standard output.
 
 use super::drop::run_drop_ok;
 use super::*;
@@ -62,6 +63,7 @@ async fn the_printed_statements_let_the_role_be_dropped(server: Server) {
     ] {
         assert!(output.contains(expected), "{expected} in {output}");
     }
+    // `drop` says "which `init` does not grant" about a privilege that it does not recognize as the relay's. There is none here.
     assert!(!output.contains("does not grant"), "{output}");
     apply_statements_and_drop_role(&database, &output).await;
 }

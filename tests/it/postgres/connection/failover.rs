@@ -64,6 +64,7 @@ async fn both_connections_choose_their_server_by_target_session_attrs(server: Se
             "postgres://{name}:relay@127.0.0.1:{standby_port},localhost:{primary_port}/{name}{target}"
         )
     };
+    // The URL lists the standby first. Unlike libpq, the relay looks for the primary if `target_session_attrs` is not set.
     for (target, port) in [
         ("", primary_port),
         ("?target_session_attrs=any", standby_port),
@@ -98,6 +99,7 @@ async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
     let database = Database::create(server, "list").await;
     let name = database.name();
     let port = database.cluster().port();
+    // `hush-hush` is the wrong password. Nothing listens on port 1, so trying the second server would give a connection error.
     let url = format!("postgres://{name}:hush-hush@127.0.0.1:{port},127.0.0.1:1/{name}");
     for result in connected_ports(&url).await {
         let error = result.unwrap_err();
@@ -155,6 +157,7 @@ async fn a_relay_continues_on_the_new_primary_and_reports_lost_transactions() {
     reader.read_until("what the new primary has", |all| {
         deduplicated_texts(all).iter().any(|text| text.contains("new"))
     });
+    // The relay is still running.
     assert_eq!(relay.exit_status(), None);
 }
 
@@ -231,6 +234,7 @@ async fn the_active_and_the_standby_instance_both_leave_a_frozen_primary() {
     second.wait_state("standby").await;
     pair.wait_for_slot_copy(&first, "synchronized").await;
 
+    // The connections to the old primary stay open, but carry no more data.
     pair.proxy.freeze();
     pair.standby.promote().await;
     let insert =
@@ -248,6 +252,7 @@ async fn the_former_primarys_slot_is_reported_and_dropped() {
     pair.wait_for_slot_copy(&relay, "synchronized").await;
     assert!(tokio::task::block_in_place(|| pair.primary.stop("fast")).has_stopped);
     pair.standby.promote().await;
+    // Create the physical slot `old`, through which the former primary will replicate from the new one.
     let new_primary = pair.standby.cluster();
     new_primary
         .connect("postgres")
@@ -262,7 +267,8 @@ async fn the_former_primarys_slot_is_reported_and_dropped() {
         .start_again_with(&[&conninfo, "--primary_slot_name=old", "--hot_standby_feedback=on"])
         .await;
 
-    // Without slot synchronization, nothing would replace that slot, so the relay reports it but does not drop it.
+    // The relay drops a stale slot only so that PostgreSQL can create a synchronized copy in its place. While `sync_replication_slots` is
+    // off, that would not happen, so the relay only reports the slot.
     let is_stale = |status: &serde_json::Value| status["monitor"]["standbys"][0]["copy"] == "stale";
     relay.wait_status("a stale slot", is_stale).await;
     assert_eq!(relay.metric("pgoutbox_slot_unsynchronized_standbys", &[]).await, Some(1.0));

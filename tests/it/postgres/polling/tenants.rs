@@ -1,7 +1,8 @@
 //! Tests polling with one outbox table per tenant, selected by a pattern. An unreadable table must not delay the others.
 //!
 //! `PolledOutbox` has a database with `public.outbox`, Kafka topics and the settings of a polling relay. `read_count(n)`
-//! waits for `n` records in total, and `code_spans` returns the statements that a fix has between backticks.
+//! waits for `n` records in total, and `code_spans` returns the statements that a fix has between backticks. The relay's role is
+//! named after the test's database.
 
 use serde_json::json;
 
@@ -76,6 +77,7 @@ async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) 
     for grant in code_spans(line["fix"].as_str().unwrap()) {
         sql.run(&grant).await;
     }
+    // These are the 12 earlier records and the five released rows. One more row of b then makes 18.
     reader.read_count(17);
     sql.run(&insert_event_sql("b", 6)).await;
     reader.read_count(18);

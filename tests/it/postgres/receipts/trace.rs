@@ -34,6 +34,7 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
             insert_row_sql("outbox", 2, "order", "a")
         ))
         .await;
+    // Row 2 is already deleted, so its event exists only in the WAL. Event 3 will be dropped by its route.
     outbox.insert(3, "audit", "a").await;
     outbox.assert_exit_and_output("trace 1", 0, &["not read yet", "no running relay"]);
     outbox.assert_exit_and_output("wait --timeout 0s", 1, &["timed out", "no relay is reading it"]);
@@ -142,6 +143,7 @@ async fn shards_are_awaited_and_audited_as_one_relay(server: Server) {
     assert_eq!([1, 2, 3, 4].map(|id| outbox.traced_state(id)), ["delivered"; 4]);
 }
 
+/// Ordinary polling finds rows by their `xid` column, and so finds only row 2. `wait` must not return until row 1 is delivered too.
 async fn wait_covers_a_polled_row_without_a_transaction_id(server: Server) {
     let mut outbox = Outbox::uninitialized(server).await;
     outbox.set_source_option("mode", "table");

@@ -1,4 +1,7 @@
 //! Tests that a Kafka connection or replica that silently stops responding causes neither a loss nor a redelivery.
+//!
+//! Each test borrows a Kafka cluster from a pool, for its exclusive use. A `Workload` writes random events of the given aggregate `types`,
+//! and its *history* lists those that it has committed. `wait_for_more_records` waits for 200 further records, and updates the count.
 
 use super::leaders::wait_for_more_records;
 use crate::checker::{Workload, judge_topics, read_all_committed};
@@ -24,6 +27,7 @@ async fn a_silently_dropped_connection_is_replaced(server: Server) {
     database.create_outbox().await;
     let topics = Topics::new(&kafka.brokers(), "silence");
     topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
+    // The short socket timeout makes librdkafka give up on the silent connection within seconds.
     let settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.brokers", vec![kafka.misadvertised_address()])
         .with_kafka_property("socket.timeout.ms", "4000");
