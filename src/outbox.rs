@@ -9,12 +9,12 @@
 //!
 //! - `change` defines what a source reports besides row values: transactions, columns and logical messages.
 //! - `place` locates one event in its source's stream, and `position` is a point in that stream that can be confirmed.
-//! - `created` finds and parses a row's creation time.
+//! - `created` finds and parses a row's creation time. [`time_micros`] parses the text of a timestamp into microseconds.
 //! - `shape` builds a [`Shape`] by assigning the roles to a table's columns.
 //! - `declaration` has a column's details from the catalog, such as `NOT NULL` and its default.
 //! - `tuple` encodes and reads a row's values.
 //! - `logical` converts *logical messages* into events. An application writes them directly to the WAL with
-//!   `pg_logical_emit_message`, instead of inserting a row.
+//!   `pg_logical_emit_message`, instead of inserting a row. [`fixed_shape`] returns their shape if it does not depend on their content.
 //! - `pairs` encodes a list of names and values, such as message headers, as the value of one column.
 
 mod change;

@@ -81,7 +81,7 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
     let is_number = |name: &String| name.parse::<i64>().is_ok_and(|it| it.to_string() == *name);
     // The bucket column can always be text. It can have a numeric type too if the configured bucket names are numbers.
     let bucket_types: &[TypeFamily] = match &config.buckets {
-        // `Epoch` holds the format's units per minute. So these names are milliseconds since 1970, which is also a CQL timestamp.
+        // `Epoch(n)` names a bucket by its minutes since 1970, times `n`. With 60,000, that gives milliseconds, as in a CQL timestamp.
         Buckets::Minutes(MinuteFormat::Epoch(60_000)) => &[Text, Integer, Timestamp],
         // The names for minute 0 serve as a sample of the format.
         buckets if buckets.names(0).iter().all(is_number) => &[Text, Integer],
@@ -263,6 +263,7 @@ impl TableSpec {
 
         let Some((part, cql)) = found.get(name.as_str()) else {
             let suggestion = did_you_mean(most_similar(name, found.keys().copied()));
+            // These two columns are optional, and the setting `null` says that the table has none.
             let or_null = if ["payload_version", "headers"].contains(setting) {
                 ", or to `null`"
             } else {

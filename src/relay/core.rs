@@ -117,8 +117,8 @@ pub struct Core<'a> {
     /// The delivery outcomes that are collected from the sinks' reports. It is a field only to reuse its allocations.
     outcomes: Outcomes,
     timeouts_checked_at: Instant,
-    /// Estimates the age of the oldest unconfirmed event. The Kafka sink *retires*, or stops tracking, a topic that has been
-    /// idle for long. It needs this age to keep the topics whose events a restart would send again.
+    /// Estimates the age of the oldest unconfirmed event, for the Kafka sink. That sink stops tracking idle topics, but must keep any topic
+    /// that was used within this age, because the topic's unconfirmed events may be sent again.
     unconfirmed_age: UnconfirmedAge,
 }
 
@@ -141,8 +141,9 @@ impl<'a> Core<'a> {
         // `recoveries` counts how often `pgoutbox recover` has requested each table's rows again. A sink puts the count into
         // its deduplication IDs, so that its receiver does not discard those rows as duplicates.
         pipeline.dispatch.begin_session(&session_start.recoveries);
-        // After a backfill, the stream can contain events that the backfill has sent. They are normally omitted. For the
-        // `repeated_keys` they are sent again, because an older event has followed them, and the newest must arrive last.
+        // After a backfill, the stream can contain events that the backfill has already sent, and the core normally omits these duplicates.
+        // But if the backfill has sent a key's event 2, and the stream then delivers its event 1, event 2 must be sent again so that it
+        // arrives last. `repeated_keys` tracks such keys.
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         // Show in the metrics that this instance reads the source.
@@ -297,10 +298,10 @@ impl<'a> Core<'a> {
     /// Collects the sinks' delivery reports, and settles or holds their events.
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
-        // Two lists are filled only on demand. A resend needs the individual acknowledgements, to report on its events.
+        // `outcomes` has two lists that are filled only on demand. A resend needs the individual acknowledgements, to report on its events.
         outcomes.collects_acks = cx.resending.reporter.needs_acks();
-        // In `groups`, the parker remembers each destination's rejections until it accepts an
-        // event. While it remembers any, it needs the list of destinations that have accepted one.
+        // In `groups`, the parker remembers a destination's rejections until that destination accepts an event again. So the list of
+        // accepting destinations is needed only while there are rejections to forget.
         outcomes.collects_accepting_destinations = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
             &cx.pipeline.router,
@@ -319,6 +320,7 @@ impl<'a> Core<'a> {
         // An exhausted source reads nothing more until all its events are settled, as at the end of a backfill.
         self.parker.set_source_exhausted(health.is_exhausted);
         self.health = health;
+        // Compare the retained WAL with the WAL budget, and decide how many bytes of events may be parked to release it.
         self.parker.update_pressure(&mut self.cx, self.health.log);
         let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
         if self.intake.is_looking_ahead() {
@@ -349,8 +351,12 @@ impl<'a> Core<'a> {
         if sabotage::active(Fault::SwitchLanesEarly) {
             self.cx.pipeline.dispatch.apply_new_lanes();
         }
-        // Intake needs a new session when it meets a backfilled event that an operator may have skipped, because only a fresh
-        // read of the store shows that. The source needs one when, for example, a backfill starts or ends.
+        // There are four reasons for a new session:
+        // - A lookahead has discarded events that must now be read again.
+        // - The stream has repeated a backfilled event, which an operator may have skipped in the meantime. Intake cannot tell, because
+        //   the skipped events are read from the store at the start of a session.
+        // - The source asks for it, for example because a backfill starts or ends.
+        // - A topic's partition count has changed.
         if self.is_running()
             && (must_reread
                 || self.intake.needs_reopen()
@@ -384,7 +390,7 @@ impl<'a> Core<'a> {
         // therefore useful only if they can be parked, which `can_make_room` checks. It is unnecessary if the window is about
         // to be freed anyway: by parking for the WAL budget, or by parking dead letters, which happens even during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
-        // Parking for the WAL budget has a cap in bytes. `fits_cap` says that all events in memory may be parked within it.
+        // Only a limited number of bytes may be parked to release WAL. `fits_cap` says that all events in memory fit within that limit.
         let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
         if may_probe
             && !wal_budget_parks_all

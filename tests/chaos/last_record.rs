@@ -66,6 +66,7 @@ impl Walk<'_> {
             self.read_all_deliveries()?;
         };
 
+        // `totals` has the counters of the final report, by section and label.
         self.totals.add("walks", "last records checked", self.last_records.len());
         self.totals.add(EXEMPTIONS_SECTION, "total", exempt_keys.len());
         for reason in exempt_keys.iter().filter_map(|key| key.exemption) {
@@ -106,7 +107,8 @@ impl Walk<'_> {
             return Ok(exemption);
         }
 
-        // An event without a table is a logical message, which only the slot can repeat.
+        // An event without a table is a logical message. After an old duplicate, only the slot can send the newest message again, because
+        // there is no row to backfill. So the key is exempt unless the relay has streamed from its slot without interruption.
         let Some(table) = newest.source else {
             // `exposure_of_all_sources` is set if an action since the last settle point may have caused a gap or a backfill of all tables.
             let streams_without_gap =
@@ -115,12 +117,13 @@ impl Walk<'_> {
                 (!streams_without_gap).then_some("logical message in a gap or while polling")
             );
         };
+        // A backfill or a resend can repeat only the rows that still exist.
         if !self.events_in_table(table)?.contains(&newest.number) {
             return Ok(Some("the newest row was deleted"));
         }
 
         // A resend may leave a key on an old event if the relay reports it as incomplete. The *subject* of such a report is
-        // either one key or a whole table.
+        // either one key or a whole table. The report must cover this record, and operators must be able to see it in the relay's status.
         let Some(asked_at) = record.resent_at else { return Ok(None) };
         let destination = &self.destinations[sink].name_in_status();
         let resent = ResentRecord { table, key: &last.key, destination, asked_at };
@@ -155,6 +158,7 @@ impl Walk<'_> {
     ) -> Option<&'static str> {
         let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
         let last = &self.events[record.event];
+        // Events are numbered from 0, and `events_before_rename` is how many the walk had written when it renamed the table.
         let predates_rename = last.number < self.tables[last.source?].events_before_rename;
         let deliveries =
             last.obligations.get(&relay)?.delivered_to_sinks.iter().filter(|&&other| other == sink);

@@ -21,6 +21,9 @@
 //! | `Reset` | The core must enqueue all unanswered messages again, at the given pace |
 //!
 //! At the pace `SlowStart`, a lane has one message in flight until its first acknowledgement. At `OneByOne`, it never has more.
+//!
+//! The submodule `batches` adds a detailed model of Kafka's record batches and sequence numbers. `degraded` adds destinations that hang,
+//! answer slowly, throttle or fail for some keys while their broker is up.
 
 mod batches;
 mod degraded;
@@ -100,8 +103,9 @@ pub struct Message {
     pub key: Key,
     /// Whether the message was in flight when another relay took over.
     pub is_superseded: bool,
-    /// Whether Kafka had dropped the sequence numbers of this message's producer without warning (an *eviction*), for the first time
-    /// in this sink's life. The checks then tolerate disorder, because the sink could not know that Kafka would accept a gap.
+    /// Whether the message follows the sink's first *eviction*, in which Kafka forgets an idempotent producer without warning. The broker
+    /// then accepts any sequence number, so a later batch can overtake a failed one. The sink cannot foresee the first eviction, so the
+    /// checks tolerate that disorder.
     pub follows_eviction: bool,
 }
 
@@ -236,6 +240,7 @@ impl SinkClient for SharedClient {
         self.0.lock().is_webhook()
     }
 
+    /// Hands the messages in flight back to the relay if one of Kafka's has gone unanswered for `RESPONSE_TIMEOUT`.
     fn withdraw_stalled(&mut self) {
         self.0.lock().replace_hanging_producer(RESPONSE_TIMEOUT);
     }
@@ -382,6 +387,7 @@ impl Client {
             return;
         }
         let Some(index) = self.select_written(nth) else { return };
+        // Count two situations for the coverage: an acknowledgement that overtakes an older message, and one that follows a withdrawal.
         if index > 0 {
             self.observations.push(Observation::Reached(Reached::ReorderedAck));
         }
@@ -391,7 +397,7 @@ impl Client {
         self.complete(index, Outcome::Acknowledged);
     }
 
-    /// Makes RabbitMQ nack an unwritten message.
+    /// Makes RabbitMQ nack an unwritten message. The failure is *in doubt*: the relay cannot rule out that a queue has the message.
     pub fn nack(&mut self, nth: usize) {
         let Some(index) = self.select_unwritten(nth) else { return };
         self.observations.push(Observation::Reached(Reached::Nack));
@@ -451,6 +457,7 @@ impl Client {
             return false;
         }
 
+        // An event's payload shows its kind. The client rejects an `Unsendable` one without sending it, unless poison is now accepted.
         if message.value == payload(Kind::Unsendable) && self.is_poison(&message) {
             self.reject_as_poison(id, message);
             // Kafka's lanes can have several events in flight. The client pauses until the core has seen the rejection, so that no later
@@ -516,7 +523,8 @@ impl Client {
             Failure::fixable("not authorized").code("denied")
         };
         if self.broker == Broker::RabbitMq {
-            // For a webhook, `with_sink_scope` marks it as unknown whether the failure affects other events too, as with an HTTP error.
+            // A failure's scope says whether the event, its destination or the sink is at fault. An HTTP error does not reveal that, so
+            // `with_sink_scope` makes the scope unknown if this client models a webhook.
             self.complete(index, Outcome::Returned(self.with_sink_scope(failure)));
             return;
         }

@@ -3,6 +3,8 @@
 //! The `translate_…` functions convert the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result refers
 //! to the environment variable in their second argument instead, such as `AMQP_HOST`. `secret_reference` does the same, but never copies
 //! literal text. Each result has the `text` to write, and `notes` that become YAML comments.
+//!
+//! `record_assumption` and `record_difference` add a sentence to the summary that the command prints for the user.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -32,7 +34,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let mut rabbitmq = Mapping::default();
 
     let uri = match get("uri") {
-        // The URI comes from a variable, so it can only be used as a whole.
+        // A value without the scheme is a reference such as `${URI}`. Its parts are unknown, so no other option can override one of them.
         Some(setting) if !setting.value.starts_with("amqp") => {
             if wants_tls || ["host", "port", "virtual.host"].into_iter().any(|it| get(it).is_some())
             {

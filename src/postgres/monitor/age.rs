@@ -15,8 +15,8 @@ const MAX_SAMPLES: usize = 512;
 pub(super) struct WalAges {
     /// The time at which each end position was first seen, in ascending order.
     samples: VecDeque<(Duration, Lsn)>,
-    /// The position of the last sample that was dropped as confirmed. Ages are known from there on, and an earlier position
-    /// has only a lower bound.
+    /// The position of the last sample that was dropped because the relay had confirmed it. For this or a later position, the samples
+    /// show when the WAL passed it. For an earlier position, or while this is `None`, they give only a minimum age.
     covered_from: Option<Lsn>,
 }
 

@@ -3,6 +3,8 @@
 //! It uses only the simple query protocol, because a walsender supports no other (PostgreSQL manual, "Streaming
 //! Replication Protocol"). By default, each command may take as long as `connect_timeout`. After a failure, the
 //! connection must be discarded. The parameter `action` completes the error message "cannot …".
+//!
+//! The submodule `open` connects the socket and negotiates TLS, and `login` authenticates.
 
 mod login;
 mod open;
@@ -160,6 +162,7 @@ impl Connection {
         fields.truncate(3);
         fields.extend(self.query(action, WALSENDER_INFO_SQL)?.concat());
 
+        // Fields 0 to 2 come from `IDENTIFY_SYSTEM`, and fields 3 and 4 from `WALSENDER_INFO_SQL`.
         let field = |index: usize| fields.get(index)?.as_deref();
         let identity = || {
             Some(Identity {
@@ -173,8 +176,9 @@ impl Connection {
         identity().ok_or_else(|| Failure::transient("invalid response to IDENTIFY_SYSTEM"))
     }
 
-    /// Chooses the read pacing, which is how the socket pauses to let data accumulate. The choice depends on the round-trip time to the
-    /// server. That time is measured with empty queries, because TCP's own estimate reaches only as far as the first proxy.
+    /// Measures the round-trip time to the server, and tunes the socket's *read pacing* to it. Pacing means that the socket pauses between
+    /// reads, so that each read returns more data. The time is measured with empty queries, because TCP's own estimate reaches only as far
+    /// as the first proxy.
     pub fn tune_read_pacing(&mut self) -> Result<(), Failure> {
         let mut shortest = Duration::MAX;
         for ping in 0..ROUND_TRIP_SAMPLES {

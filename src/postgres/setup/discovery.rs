@@ -133,8 +133,8 @@ pub async fn polling_relay_name(session: &SqlSession, dbname: &str) -> Result<St
     if relays.iter().any(|relay| relay.row.slot == free) {
         return Ok(free);
     }
-    // Look for the state of an earlier polling relay that ran without a configuration file. Such a relay owns no slot, and its kind
-    // of deployment is not `Configured`. The sequence of default names is endless, so the search needs a limit: it tries the two
+    // Look for the state of an earlier polling trial. It owns no slot, and its *deployment*, the stored record of how it was started,
+    // says that it had no configuration file. The sequence of default names is endless, so the search needs a limit: it tries the two
     // unnumbered names, and as many numbered names as there are stored relays.
     for name in default_names(dbname).take(relays.len() + 2) {
         if let Some(relay) = relays.iter().find(|relay| relay.row.slot == name)

@@ -21,8 +21,8 @@ const PROCESSED_AT: &str = "processed_at";
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StatusColumn {
     pub column: String,
-    /// The configured `[unsent, sent]` values. Without them, the column is NULL until the relay sets it to the time of
-    /// the delivery.
+    /// The column's configured values before and after a delivery, as `[unsent, sent]`. Without them, the column is NULL until the relay
+    /// sets it to the time of the delivery.
     pub values: Option<[String; 2]>,
 }
 
@@ -44,6 +44,7 @@ impl StatusColumn {
             ))
             .fix(format!("correct `mark: …` for `{name}`, or add the column")));
         };
+        // Marking a row must not overwrite a column with a role, such as the payload.
         if table.shape.roles.contains(&RoleSource::Column(index)) {
             let message = format!("column `{column}` of `{name}` is part of the event");
             return Err(Failure::fixable(message).fix("set `mark` to a different column"));
@@ -61,7 +62,8 @@ impl StatusColumn {
         }
     }
 
-    /// Returns an SQL condition for the marked rows. A row with any third value is neither marked nor unmarked.
+    /// Returns an SQL condition for the marked rows. A row whose status is not one of the two `values`, such as `failed`, meets neither
+    /// this condition nor [`Self::is_unmarked_sql`].
     pub fn is_marked_sql(&self) -> String {
         match &self.values {
             None => format!("{} IS NOT NULL", escape_identifier(&self.column)),
@@ -87,8 +89,8 @@ impl Table {
         }
     }
 
-    /// Returns the `ORDER BY` list for rows with the same timestamp: a numeric ID, or else the inserting statement and
-    /// the physical location.
+    /// Returns the `ORDER BY` list for rows with the same timestamp: a numeric ID, or else the number of the inserting
+    /// statement within its transaction (`cmin`) and the physical location (`ctid`).
     pub fn tiebreaker_sql(&self) -> String {
         match self.has_numeric_id() {
             true => escape_identifier(&self.id_column),

@@ -28,7 +28,8 @@ impl Headline {
         let relay = &status.relay;
         let (tone, text, fix) = match (status.problems.first(), &relay.state) {
             (Some(worst), _) => (worst.tone(), worst.cause.clone(), Some(worst.fix.clone())),
-            // The reason names the active instance, and the lock is "the slot", or "the lease" for Cassandra.
+            // For a standby, `reason()` names the active instance. `lock_name()` is what that instance holds: "the slot", or "the lease"
+            // for Cassandra.
             (None, State::Standby { .. }) => (
                 Tone::Good,
                 format!(
@@ -45,6 +46,7 @@ impl Headline {
 }
 
 fn describe_activity(relay: &RelayStatus) -> String {
+    // This is the number of unsettled events.
     match relay.window_events {
         0 => "all received events are settled".to_owned(),
         _ => "delivering events".to_owned(),

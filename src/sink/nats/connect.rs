@@ -72,9 +72,9 @@ impl ServerEvents {
 impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
-    // JetStream discards a message whose deduplication ID it has recently seen. `pgoutbox recover` can send processed rows
-    // again. With their original IDs, a key's old events would be stored again and its recent ones discarded, so that the
-    // key would end on an outdated event. Those events therefore get new IDs.
+    // Rows that `pgoutbox recover` sends again get new deduplication IDs. JetStream remembers an ID only for a limited time. With the
+    // original IDs, it would store a key's old events a second time, but discard the recent ones as duplicates, so that consumers would
+    // receive an outdated event last.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
 
     /// Returns how many publish requests may be in flight at once.

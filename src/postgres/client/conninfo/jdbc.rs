@@ -27,8 +27,9 @@ const IGNORED: &str = "\
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     // Without `//`, the URL names only a database on the local host.
     let rest = rest.strip_prefix("//").map_or_else(|| format!("localhost/{rest}"), str::to_owned);
-    // `pairs` starts with the login, hosts and database. `split` needs the known parameters because a `?` may also be part of an unescaped
-    // password: it accepts an `@` after the `?` only if all parameters there are known.
+    // `split` returns the login, hosts and database as `pairs`, and the parameters after the `?` as `query`. An `@` after the `?` is
+    // ambiguous: it may be in a parameter (`?user=a@b`), or end a password that contains a `?` (`me:pa?ss@host`). So `split` accepts such a
+    // URL only if `is_known_parameter` recognizes all of its parameters.
     let Url { mut pairs, query } = Url::split(&rest, is_known_parameter)?;
     for parameter in query {
         // A bare `ssl` is `ssl=true`.

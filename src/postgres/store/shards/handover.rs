@@ -52,6 +52,7 @@ impl<'a> Handover<'a> {
                 let message = format!("the state of `{slot}` comes from a copy of the database");
                 return Err(Failure::fixable(message).fix(format!("`{RECOVER}`")));
             }
+            // The old shards are the active ones, so a pending one means that another command has changed the set.
             if state.is_pending_shard() {
                 return Err(concurrent_change_failure());
             }
@@ -113,8 +114,9 @@ impl<'a> Handover<'a> {
 
     /// Returns why the handover has to wait for an old shard, or `None` if it can happen now.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
-        // The new slots must have every event that an old shard has not settled, but must not repeat one that was skipped.
-        // So each old shard must first pass the start of all new slots, and the last skipped event.
+        // The new shards will continue at the position of the slowest old shard. That position must not precede the start of any new slot,
+        // or the events in between would be lost. It must also be beyond the last event that an operator has skipped, hence `plus(1)`, or
+        // a new shard would send that event after all.
         let starts = self.new.iter().map(|(_, view)| view.state.checkpoint.position);
         let mut required_position = starts.max().unwrap_or_default();
         for (_, view) in &self.old {
@@ -135,12 +137,14 @@ impl<'a> Handover<'a> {
             let is_running = view.slot.as_ref().is_some_and(|it| it.holder.is_some());
 
             let was_run_by_earlier_release = stored.current_state().is_none();
-            // Right after a backfill, the slot can stream its rows again, which may require a repeat of the backfill.
+            // Right after a backfill, the slot can stream an old backfilled row again. The shard may then have to repeat the backfill, so that
+            // the key's newest event arrives last. The handover waits until that can no longer happen.
             let may_repeat_backfill = state
                 .table_oids()
                 .into_iter()
                 .any(|oid| state.backfill_that_may_repeat(oid).is_some());
 
+            // `renames` lists the tables that were renamed since the state recorded them. Starting the relay brings the state up to date.
             let obstacle = if was_run_by_earlier_release || !state.renames(catalog).is_empty() {
                 "must be started once with this version and configuration".to_owned()
             } else if streams && !view.has_usable_slot() {
@@ -230,7 +234,8 @@ impl<'a> Handover<'a> {
             state.registry.shard.as_ref().is_some_and(|shard| shard.index + 1 == shard.of);
         for (_, old) in &self.old {
             let from = &old.stored.row.slot;
-            // These are the tables of which the old shard has stored events. All of those events are skipped ones by now.
+            // Find the tables of which the old shard has stored events. Those are all skipped events, because `obstacle` has
+            // found no parked event or dead letter. `for_reading_relay` points the query at the old shard.
             let with_events =
                 holder.for_reading_relay(from).tables_with_stored_events(session).await?;
             if is_last {
@@ -245,14 +250,15 @@ impl<'a> Handover<'a> {
             }
         }
 
-        // A start snapshot sees the rows that predate a relay. A row predates the new shard only if it predates all old ones, so
-        // there is no such snapshot if one of them has none.
+        // A relay's *start snapshot*, stored as `published_from`, sees the rows that existed before the relay did. A row predates the new
+        // shard only if it predates all old shards, so their snapshots are intersected. If any old shard has none, the result is `None`.
         let start_snapshots = self.old.iter().map(|(_, old)| old.stored.row.published_from.clone());
         let start_snapshot =
             start_snapshots.reduce(|common, next| Some(common?.intersection(&next?))).flatten();
         transaction.set_start_snapshot(start_snapshot.as_ref()).await?;
 
-        // The old shards may still be sending under their polling leases, so the new one must wait for those.
+        // A polling shard may keep sending until its *lease*, its time-limited right to poll, expires. The new shard inherits the old
+        // shards' leases, so that it waits for them to end before it sends.
         let old_slots = Vec::from_iter(self.old.iter().map(|(_, old)| &*old.stored.row.slot));
         lease::inherit(session, &stored.row.slot, &old_slots).await?;
         transaction.save(state).await
@@ -300,6 +306,7 @@ impl<'a> Handover<'a> {
 
         // The `baseline` of a progress describes old processed rows by the column values of one table, so it cannot be shared.
         state.checkpoint.progress = Progress { baseline: None, ..shared };
+        // Take over the audit's record of which rows need no receipt.
         state.inherit_receipt_horizons(&old_states().collect::<Vec<_>>());
         // `at` is the time before which every committed row is processed.
         state.checkpoint.at = old_states().filter_map(|old| old.checkpoint.at.clone()).min();

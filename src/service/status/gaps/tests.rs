@@ -35,6 +35,7 @@ fn streaming(gaps: Vec<TableGap>) -> StatusSnapshot {
 
 #[test]
 fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
+    // These 996 gaps and the four below make a thousand.
     let mut gaps = vec![gap("a.small", Some(1), None); 996];
     gaps.extend([
         gap("a.large", Some(100_000), None),
@@ -49,10 +50,9 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
     // Render the lines between the first one, which names the relay, and the one labeled `events`. They list five gaps: first those
     // that need an operator, and then the largest. Rows are counted only up to 100,000, hence "at least".
     let shown = lines[1..].iter().take_while(|line| line.label != Some("events"));
-    let shown =
-        Vec::from_iter(shown.map(|line| {
-            line.render(/* use_color */ false, /* max_columns */ usize::MAX)
-        }));
+    let shown = Vec::from_iter(shown.map(|line| {
+        line.render(/* use_color */ false, /* max_columns */ usize::MAX)
+    }));
     insta::assert_snapshot!(shown.join("\n"), @r"
     state       streaming, with 1000 gaps
     gaps        the slot has a gap of 0 unpublished rows: added late
@@ -127,6 +127,7 @@ async fn gauges_count_gaps_and_omit_what_is_unknown() {
         let text =
             Status { monitor: reports, ..Status::example(relay).unwrap() }.metrics().unwrap();
         ["table_gaps", "manual_table_gaps", "table_gap_rows"].map(|name| {
+            // The relay of `Status::example` is named `orders`.
             let prefix = format!("pgoutbox_{name}{{relay=\"orders\"}} ");
             text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok())
         })

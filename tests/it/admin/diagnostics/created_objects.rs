@@ -27,6 +27,7 @@ async fn created_tables_pass_in_every_mode(server: Server) {
     // PREPARE TRANSACTION fail.
     let server_settings = [("max_slot_wal_keep_size", "10GB"), ("max_prepared_transactions", "0")];
     let postgres = PrivatePostgres::start(server, &server_settings).await;
+    // Each case has the source mode, which is `wal` to stream or `table` to poll, and further options for `init`.
     for (mode, options) in [
         ("wal", &[][..]),
         ("wal", &["--partitioned"]),
@@ -94,7 +95,8 @@ async fn a_created_topic_accepts_the_largest_event(server: Server) {
 async fn check_and_a_rejection_advise_the_same_size(server: Server) {
     let database = Database::create(server, "advice").await;
     let topics = Topics::new(&kafka_brokers(), "advice");
-    // The relay creates the topic with this explicit limit, so the broker rejects the large event. Short waits park it after 1 s.
+    // The relay creates the topic with this explicit limit, so the broker rejects the large event.
+    // `with_short_waits` shortens the relay's timers, so that it parks the rejected event after 1 s.
     let create = json!({"partitions": 1, "config": {"max.message.bytes": 1_000_000}});
     let settings = Settings::new(&database, &topics)
         .with("sinks.events.kafka.create_topics", create)
@@ -115,7 +117,7 @@ async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVe
     let rabbit = Rabbit::create(version, "created");
     // Give the relay the permission to declare exchanges, queues and bindings.
     rabbit.allow_everything();
-    // Releases up to 0.6.0 declared a queue with no argument but its type.
+    // Declare `older` as releases up to 0.6.0 did, with no argument but its type. The relay creates `newer`, without a delivery limit.
     rabbit.create_queue("older", QueueKind::Quorum, json!({}));
     // Each queue is bound with the pattern `#`, which matches every routing key.
     let create = json!({"queues": {"older": "#", "newer": "#"}});

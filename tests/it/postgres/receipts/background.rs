@@ -72,7 +72,7 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
     let extra_columns = "";
     let mut outbox = Outbox::create_with_ddl(server, extra_columns, "WITH (fillfactor = 10)").await;
     outbox.run_sql(&format!("CREATE TABLE small (id bigserial, {COLUMNS_WITHOUT_ID}); CREATE TABLE timeless (LIKE small INCLUDING ALL); ALTER TABLE timeless DROP created_at")).await;
-    // With the low fill factor, each row takes a block, which makes about 64 MB.
+    // With the low fill factor, each row takes a block of 8 KiB, which makes about 64 MB. Negative IDs leave 1 and 2 free for later rows.
     outbox.run_sql("INSERT INTO outbox (id, payload) SELECT -n, repeat('x', 500) FROM generate_series(1, 8000) AS n").await;
     outbox.set_source_option("tables", json!(["public.outbox", "public.small", "public.timeless"]));
     outbox.set_source_option("mode", "table");
@@ -102,19 +102,22 @@ async fn a_scan_that_exceeds_the_budget_delays_only_its_own_expiry(server: Serve
     // A receipt without a creation time is kept an hour longer, so backdate that of the table `timeless`.
     outbox.run_sql("UPDATE pgoutbox.receipts SET written_at = written_at - interval '1 h' WHERE oldest_created IS NULL").await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "public.outbox").await;
+    // The lag is measured from the audit's position to the processed rows, so give the relay a newer row to process.
     outbox.run_sql(&insert_row_sql("small", 2, "order", "a")).await;
     relay
         .wait_status("the alert", |status| status["alerts"][0]["metric"] == "audit_lag_seconds")
         .await;
     relay.terminate().await;
 
-    // The budget is per hour, and each run of the audit gets a twelfth of it. Two runs of 40 MiB cover the large table.
+    // The budget is per hour, and each run of the audit gets a twelfth of it, here 40 MiB. Two runs cover the 64 MB of the large table.
+    // Its receipts can then expire, and its unaccounted row 2 is found.
     let _relay = Relay::streaming(&settings.with("source.postgres.audit_budget", "480MiB")).await;
     outbox.wait_for_query_value(TABLES_WITH_RECEIPTS_QUERY, "").await;
     assert_eq!(outbox.query_value(UNACCOUNTED_IDS_QUERY).await, "2");
 }
 
-/// The expiry of receipts must not exempt a parked row. If its parked event is deleted, the row becomes unaccounted.
+/// Once receipts have expired, rows of that age normally need none. That must not extend to a parked row, which never had a receipt.
+/// If its parked event is deleted, the row becomes unaccounted, and retention keeps it.
 async fn a_parked_row_stays_protected_while_receipts_expire(server: Server) {
     let mut outbox = Outbox::initialized(server).await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
@@ -167,6 +170,7 @@ async fn a_scan_notices_a_rewrite(server: Server) {
     for (statement, expected_error_code) in
         [("VACUUM outbox", None), ("VACUUM FULL outbox", Some(REWRITTEN))]
     {
+        // The scan remembers the table's data files as they are before the statement. The table has one block, so one step finishes it.
         let files = TableFile::all(&session, &table, oid).await.unwrap();
         let every_row = Condition::all([]);
         let mut scan = BlockScan::new(&table, files, every_row, limits);

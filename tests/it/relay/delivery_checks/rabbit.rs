@@ -9,6 +9,8 @@
 //! `EXCHANGE` is the exchange to which the layout's queues are bound, and the relay's RabbitMQ sink is named `tasks`. The
 //! `expected_*` functions tell the checker where an event must arrive. `version.postgres()` is the PostgreSQL server that is tested
 //! together with a RabbitMQ version.
+//!
+//! The submodule `sabotaged` proves that the checker detects deliberate bugs in the handling of RabbitMQ's returns and nacks.
 
 #[cfg(feature = "sabotage")]
 mod sabotaged;
@@ -101,6 +103,7 @@ async fn queues_that_reject_at_random_lose_and_reorder_nothing(version: RabbitVe
         .run_with_faults(small_unless_soak(5, 20), async |fixture, reader| {
             wait_for_more_messages(reader, 1..100).await;
             let reject_all = json!({"max-length": 0, "overflow": "reject-publish"});
+            // `order` is the layout's classic queue, and `payment` its quorum queue.
             let queue_pattern = "order|payment";
             fixture.rabbit.set_policy(/* name */ "refuse", queue_pattern, reject_all);
             fixture.wait_for_more_rows(rand::rng().random_range(1..100)).await;
@@ -179,6 +182,7 @@ async fn one_relay_to_kafka_and_rabbitmq_loses_and_reorders_nothing(version: Rab
         "order" => vec![expected_in_topic(event, &topics)],
         _ => vec![expected_in_queue(event)],
     };
+    // These two calls wait for the expected events, which the readers collect.
     read_all_committed(&history.of_type("order"), &mut kafka_reader);
     read_expected_messages(&history, &mut rabbit_reader, expected_destinations).await;
     let mut deliveries = deliveries_from_records(kafka_reader.records());

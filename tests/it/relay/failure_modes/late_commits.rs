@@ -62,7 +62,7 @@ async fn concurrent_writers_lose_and_reorder_nothing(server: Server) {
     tokio::time::sleep(Duration::from_secs(small_unless_soak(5, 60))).await;
     let history = load.stop().await;
 
-    // Compare the records with the events that the writers have committed.
+    // `history` lists the events that the writers have committed. Wait for their records, and assert that none is missing or out of order.
     let mut reader = Reader::new(&outbox.topics);
     let records = read_all_committed(&history, &mut reader);
     judge_topics(&history, records, &outbox.topics).assert_clean();

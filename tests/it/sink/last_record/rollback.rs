@@ -8,6 +8,7 @@
 //!
 //! An empty text accepts any output. `resend` without flags waits for the current resend. `assert_key_ends_on(n)` checks that
 //! the key's last accepted event is `n`, and that no key is listed as incomplete. Commands print the key as `order/a`.
+//! `wait_settled_with_parked` waits until everything is confirmed, and exactly the events with the given numbers are parked.
 
 use std::env;
 use std::path::PathBuf;
@@ -36,7 +37,8 @@ fn old_and_new_binaries(fixture: &Fixture) -> Option<[PathBuf; 2]> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_completes_a_resend_of_the_other() {
-    // The first binary starts the resend. The others take over after events 8 and 20, and the last runs the command.
+    // The first binary starts the resend. The others take over after events 8 and 20, and the last runs the command. Even a cancelled
+    // resend must finish the key that it has begun, so every case ends on event 40.
     for (sequence, command) in [
         ([NEW, OLD, OLD], "resend"),
         ([NEW, OLD, NEW], "resend --cancel"),
@@ -48,6 +50,8 @@ async fn either_release_completes_a_resend_of_the_other() {
         fixture.outbox.settings.program.clone_from(&programs[sequence[0]]);
         let mut relay = fixture.start_and_deliver(40).await;
 
+        // At 4 events per second, the resend lasts long enough to be interrupted. `start_and_deliver` has emptied `accepted`, the webhook's
+        // list of event numbers, so the checks below see only what arrives from now on.
         fixture.assert_exit_and_output(0, "resend --all --rate 4 --no-wait", "");
         for (event, next) in [(8, sequence[1]), (20, sequence[2])] {
             fixture.wait_for_delivery(event).await;
@@ -80,7 +84,7 @@ async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it(
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.assert_exit_and_output(0, "clean --keep 1ms", "2 rows");
 
-    // The current binary still finds the incomplete key.
+    // The current binary still finds the incomplete key: `--dismiss` removes it from the list, and prints it.
     fixture.outbox.settings.program = new;
     fixture.assert_exit_and_output(0, "resend --dismiss --reason test", "order/a");
 }
