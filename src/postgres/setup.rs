@@ -3,7 +3,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | [`statements`] | Builds the statements that `live` and `script` share |
-//! | [`live`] | Runs them on a server |
+//! | [`live`] | Runs those statements directly on a connected server |
 //! | [`script`] | Renders them as a script for psql |
 //! | [`migration`] | Renders only the tables, for the application's migration tool |
 //! | [`index`] | Builds indexes without blocking writers |

@@ -278,8 +278,8 @@ impl<'a, S: Source> Driver<'a, S> {
     /// Confirms as much as possible after the session has ended. It waits for the source to send its `last` position, and for
     /// the last parked events to be durable on the standbys, which is their barrier.
     async fn confirm_up_to(&mut self, last: Position) {
-        // Only an idle core can confirm `last`, because any unsettled event holds the position back. `FinalBatch` lets the core
-        // see the positions in a batch although it no longer delivers events.
+        // Waiting for `last` is useful only if the core is idle, because any unsettled event holds the position back. `FinalBatch` lets
+        // the core see the positions in a batch although it no longer delivers events.
         while (self.effects.confirm < last && self.core.is_idle()) || self.core.awaits_barrier() {
             let awaits_barrier = self.core.awaits_barrier();
             tokio::select! {

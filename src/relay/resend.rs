@@ -7,7 +7,8 @@
 //!    withholds its later resent events until the resender resumes it.
 //! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest event arrives last.
 //!
-//! The submodule `attempts` decides when the resender stops retrying a failing event.
+//! The submodule `attempts` decides when the resender stops retrying a failing event. Up to `MAX_ISOLATED_FAILING_KEYS` failing keys count as
+//! problems of those keys, rather than as an outage.
 
 mod attempts;
 
@@ -29,8 +30,8 @@ const ORDER_QUEUE_CAPACITY: usize = 4;
 /// The capacity of the channel for [`ResendReport`]s. The core cannot wait for room, so the channel must never fill, and
 /// unused capacity takes no memory.
 ///
-/// Between two orders, each watched key or event in flight causes at most 17 reports: one `Noted` or `Outcome`, and the 16
-/// `LiveAck`s to which the core limits a key.
+/// Between two orders, each watched key or event in flight causes at most 17 reports: one `Noted` or `Outcome`, and up to 16
+/// `LiveAck`s, which is the core's limit per key. The capacity therefore suffices for about 60,000 such keys and events.
 pub const MAX_REPORTS: usize = 1 << 20;
 
 pub type ReportSender = mpsc::Sender<ResendReport>;
@@ -125,9 +126,10 @@ pub struct ResendOutcome {
     pub may_have_arrived: bool,
     /// Whether the event's key is now paused.
     ///
-    /// A permanent rejection pauses it only if a receiver may discard duplicates, so that the resender can store the rejection
-    /// first. Otherwise a restart could send the event again, this time successfully. The receiver would discard the repeats
-    /// of the key's later events, and so end on this older one.
+    /// A failed attempt pauses the key. A permanent rejection does so only if a receiver may discard duplicates. The pause then lets
+    /// the resender store the rejection before the key's later events are sent. Without that record, a restarted resend could send the
+    /// rejected event again, this time successfully. The receiver would discard the later events as duplicates, so the last event that
+    /// it keeps for the key would be an old one.
     pub pauses_key: bool,
 }
 

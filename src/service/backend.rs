@@ -120,6 +120,9 @@ impl Backend for AnyBackend {
         })
     }
 
+    /// Closes a source that has ended with `failure`. `settled` says how far the session had come.
+    ///
+    /// Returns the failure to report. The second value is set if the next session is likely to fail at the same position.
     async fn close_failed_source(
         &mut self,
         config: &Config,
@@ -151,6 +154,7 @@ impl Source for AnySource {
         either!(self, source => source.health())
     }
 
+    /// Returns the deadline after which another process may own the stream, if there is one. A [`Now`] can hold any point in time.
     fn owned_until(&self) -> Option<Now> {
         either!(self, source => source.owned_until())
     }
@@ -159,18 +163,22 @@ impl Source for AnySource {
         either!(self, source => source.wait_for_server_shutdown(grace).await)
     }
 
+    /// Waits until the stream has failed, and returns the reason.
     async fn ended(&mut self) -> Failure {
         either!(self, source => source.ended().await)
     }
 
+    /// Prepares a clean stop, without disconnecting. Returns the last position that the source will still send, if there is one.
     async fn close(&mut self) -> Option<Position> {
         either!(self, source => source.close().await)
     }
 
+    /// Stores the confirmed position, and disconnects.
     async fn finish(self) -> Result<(), Failure> {
         either!(self, source => source.finish().await)
     }
 
+    /// Disconnects immediately.
     async fn abort(self) {
         either!(self, source => source.abort().await);
     }

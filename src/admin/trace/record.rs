@@ -82,6 +82,7 @@ pub async fn read_record(
             {
                 options.extend(["--table", table.as_str()]);
             }
+            // Suggest `pgoutbox resend` as the fix, but only if the event's outbox row still exists, because a resend reads that row.
             let resend = RESEND.with_args(options);
             return Err(if event.has_row { failure.fix(format!("`{resend}`")) } else { failure });
         }
@@ -134,6 +135,7 @@ fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
     let is_same = expected.trim_ascii_end() == found.trim_ascii_end();
     let is_number = |text: &[u8]| text.iter().all(|it| it.is_ascii_digit() || b"-.".contains(it));
     let is_bytea = id.starts_with("\\x");
+    // If the ID is a number and the header is not, the header may hold that number's bytes in base64.
     let may_be_encoded = is_bytea || (is_number(&expected) && !is_number(&found));
     if !is_same && may_be_encoded {
         return None;
@@ -187,7 +189,7 @@ async fn decode_avro_with_route(
         return Ok(registry::avro_by_id(registry, avro.id_type, schema_id).await?.decode(data));
     }
 
-    // Without a registry or a schema ID, use the route's own schemas.
+    // Without a registry or a schema ID, use the route's own schemas. `load` stores them in the route, which is why it gets a copy.
     let mut route = route.clone();
     registry::load(std::slice::from_mut(&mut route), registry::LoadPurpose::Command).await?;
     Ok(route.avro(avro.part).and_then(|it| it.decode(topic, schema_id, data)))

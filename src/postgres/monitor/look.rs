@@ -26,16 +26,17 @@ const ERROR_CONTEXT: &str = "querying slot status";
 const SAMPLE_TIMEOUTS: Limits =
     Limits::INHERITED.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
 
-/// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and `$2` includes the other slots.
+/// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and the boolean `$2` says whether to include the other slots.
 ///
 /// - `wal` is the end of the WAL. A position that is read a moment later may be past it, so `greatest` keeps the lags from being negative.
 /// - `slot` restores the true confirmed position. The relay may confirm a position 1 or 2 bytes before the 8-byte
-///   aligned one, as a tag by which its next session can tell that no other client has moved the slot.
+///   aligned one, as a tag by which its next session can tell that no other client has moved the slot. A remainder of 7 or 6 modulo 8
+///   therefore gets 1 or 2 bytes added.
 /// - `shown` has the statistics of up to 100 slots, with the relay's own first. Columns that only newer servers have are read from
 ///   the row as JSON, so that they are NULL on an older server instead of failing the query.
 /// - `sees_others` says whether the role may see the activity of other roles.
-/// - `holding` lists the five oldest open transactions, which hold the slot back. It omits those without an xid, which do not, and
-///   those younger than a second.
+/// - `holding` lists the five oldest open transactions, which hold the slot back. It omits transactions that are younger than a
+///   second, and those without an xid, because they have written nothing and so retain no WAL.
 /// - [`SlotSampler::prepare`] fills in the placeholders `$inbox_duplicates$` and `$is_busy$` (the walsender is decoding).
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (

@@ -14,7 +14,8 @@ use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for undelivered rows";
-/// Without an order column, the rows are recorded once the backlog has at most this many.
+/// The most event IDs that are recorded for a table without an order column. While more rows are pending, nothing is recorded, and the
+/// next check tries again.
 const MAX_RECORDED_IDS: usize = 10_000;
 
 /// The rows that one relay or shard must settle to reach the cutoff.
@@ -38,7 +39,8 @@ impl CommittedRows {
         state: &State,
         table: &Table,
     ) -> Result<bool, Failure> {
-        // The table's last backfill may have to be repeated, which would send old rows again.
+        // The relay repeats a backfill if the slot afterwards streams an older row, so that each key's newest event arrives last. While
+        // that can still happen, the backfilled rows count as pending.
         if state.backfill_that_may_repeat(table.oid).is_some() {
             return Ok(true);
         }
@@ -57,6 +59,7 @@ impl CommittedRows {
 
         let from_pending = format!("FROM {} WHERE {}", table.name.sql(), state.pending_sql(table));
         let key = (table.oid, table.order_attnum());
+        // `is_recorded` and, further down, `is_later` are SQL conditions. The first check of a table has to build `is_recorded`.
         let Some(is_recorded) = self.recorded.get(&key) else {
             let (has_rows, condition) = match table.order_sql() {
                 Some(order) => record_by_order(session, &order, &from_pending).await?,

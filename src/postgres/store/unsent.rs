@@ -69,9 +69,9 @@ impl UnprocessedRows {
         state: &State,
         tables: Vec<Arc<Table>>,
     ) -> Self {
-        // A table's processed rows are normally those that one snapshot sees, and this returns whether `test` holds for the snapshots
-        // of all tables. It returns `false` if a table has no such snapshot, because it is polled by its status column, or because
-        // some of its partitions have `inherited` their own progress from when they were separate tables.
+        // A table's processed rows are normally those that one snapshot sees. `all_snapshots` returns whether every table has such a
+        // snapshot, and `test` holds for it. A table has none if it is polled by its status column. It also has none if some of its
+        // partitions used to be separate outbox tables and still have their own progress, which the table's pin lists as `inherited`.
         let all_snapshots = |test: &dyn Fn(&PgSnapshot) -> bool| {
             tables.iter().all(|table| {
                 let is_uniform = state.pin_of(table.oid).is_none_or(|pin| pin.inherited.is_empty());
@@ -80,7 +80,8 @@ impl UnprocessedRows {
                     && test(&state.progress(table.oid).snapshot)
             })
         };
-        // The checkpoint has the progress that the unpinned tables share, and in `at` its time. An empty snapshot sees no rows.
+        // The checkpoint has the snapshot that the unpinned tables share, and `at` is the time at which it was taken. An empty snapshot
+        // sees no rows, and a snapshot `covers` another if it sees every transaction that the other sees.
         let checkpoint_snapshot = &state.checkpoint.progress.snapshot;
         let extent = if all_snapshots(&PgSnapshot::is_empty) {
             Some("all existing rows".to_owned())
@@ -92,6 +93,7 @@ impl UnprocessedRows {
             None
         };
 
+        // `pending_sql` is like `unprocessed_sql`, but leaves out the rows that an unfinished backfill or poll has already settled.
         let tables: Vec<_> = tables
             .iter()
             .map(|table| (Arc::clone(table), state.pending_sql(table).to_string()))

@@ -1,9 +1,9 @@
 //! Keeps the web UI's traffic statistics for one sink: the rate, the delays and the last error of each destination.
 //!
 //! The core's dispatcher feeds it. Acknowledgements are counted only while the web UI is open, and only a bounded number
+//! of destinations is listed. An event's *delay* is the time from its commit to its acknowledgement.
 //!
 //! The *board* is the table of these statistics, with one *row* for each destination and one for the sink's total.
-//! of destinations is listed. An event's *delay* is the time from its commit to its acknowledgement.
 
 use std::time::Duration;
 

@@ -43,8 +43,8 @@ pub(super) enum BrokerEvent {
     Tick(String),
     /// The broker has closed the shared channel.
     ChannelClosed {
-        /// Whether the reply code says that an unconfirmed message has an invalid size or property. Otherwise the exchange of
-        /// such a message is at fault. The broker does not say which message it means.
+        /// One of the unconfirmed messages has caused the close, but the broker does not say which. This is true if the reply code
+        /// blames that message's size or properties, and false if it blames the exchange to which the message was sent.
         is_about_message: bool,
     },
     /// The new shared channel that [`Action::OpenChannel`] requested is ready.

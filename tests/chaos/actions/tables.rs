@@ -1,15 +1,18 @@
 //! Defines chaos actions that change tables and publications, and the methods that create a walk's tables.
 //!
 //! A table's `Shape` is the test's own description of it. It may have the column `xid`, with the writer's transaction ID, and
-//! the order column `seq`. `write_to` takes a table, a kind of event and a count. `keep_fault_active` ends a fault a few
-//! steps later.
+//! the order column `seq`. `write_to` takes a table, a kind of event and a count. `keep_fault_active` leaves a fault in place, and
+//! makes the walk undo it a few steps later. `execute_unless_locked` runs SQL, and returns false if a lock prevented it.
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 //!
-//! Some guarantees hold only while a relay streams from its slot. `record_exposure` tells the walk's checks how a relay departs from
-//! that, for one table or for all (`None`). With the *exposure* `TableRead`, the relay may backfill. With `Gap`, the events also miss
-//! the slot, and with `ChildGap` those of one inheritance child do.
+//! Some guarantees hold only for events that a relay streams from its slot. An *exposure* is a reason why a relay may get events in another
+//! way. `record_exposure` reports one to the walk's checks, for one table or for all (`None`):
+//!
+//! - `TableRead`: the slot has the events, but the relay may also backfill them from the table.
+//! - `Gap`: the slot misses the events, so they can only be read from the table.
+//! - `ChildGap`: the slot misses the events of one inheritance child.
 
 use rand::Rng;
 
@@ -63,7 +66,9 @@ impl Walk<'_> {
             events_before_rename: 0,
         };
 
+        // If the walk uses retention, the table backdates its new rows, so that they soon expire.
         let mut sql = table.create_sql(self.scenario.retention);
+        // A partitioned or inherited table starts with one partition or child.
         if shape.layout != Layout::Plain {
             sql += &format!("; {}", table.next_child_sql());
             table.children = 1;
@@ -160,6 +165,7 @@ impl Walk<'_> {
                 continue;
             }
 
+            // The publication of an unsharded relay is named `r` followed by the relay's index.
             let repair = format!("ALTER PUBLICATION r{relay} ADD TABLE {name}");
             if !is_late && self.execute_unless_locked(&repair).unwrap_or(false) {
                 continue;
@@ -193,6 +199,7 @@ pub fn add_table(walk: &mut Walk, _: usize) -> Result<bool> {
     walk.write_existing_rows(table)?;
 
     for relay in walk.live_relays() {
+        // Run `init` for the new table, and choose at random whether the relay must send or skip its existing rows.
         let sends_existing = walk.rng.random();
         walk.init_new_tables(relay, &[table], sends_existing)?;
         walk.record_exposure(relay, Some(table), Exposure::TableRead);
@@ -332,6 +339,8 @@ pub fn change_publication(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     };
 
+    // A new owner loses no events, but the relay may backfill because the publication has changed. The other changes cause a gap.
+    // An `affected_table` of `None` stands for all tables.
     let (change, repair, affected_table, exposure) = match walk.rng.random_range(0..4) {
         0 => ("OWNER TO relay".into(), "OWNER TO postgres".into(), None, Exposure::TableRead),
         1 => ("SET (publish = '')".into(), "SET (publish = 'insert')".into(), None, Exposure::Gap),

@@ -1,6 +1,9 @@
 //! Runs real relays and brokers under a random workload, and passes the result to the checker, which compares the
 //! committed events with the delivered ones. It must find nothing wrong with a correct relay, and must detect each
 //! deliberate bug of the `sabotage` feature.
+//!
+//! The submodule `sabotaged` enables those bugs. The others run a correct relay through a disturbance: changing partition leaders
+//! (`leaders`), an added partition (`partitions`), RabbitMQ failures (`rabbit`), and a Kafka that stops responding (`unresponsive_kafka`).
 
 #[cfg(feature = "sabotage")]
 mod sabotaged;

@@ -9,12 +9,13 @@ const MIN_TOPIC_PART_BYTES: usize = 2;
 
 /// Returns the name of the first column whose value a Kafka Connect converter could have encoded as `bytes`.
 pub(super) fn source_column<'r>(row: &'r OutboxEvent, bytes: &[u8]) -> Option<&'r str> {
+    // Remove what Kafka Connect's JSON converter may have added around the value: a schema envelope, or the quotes of a string.
     let content = strip_json_encoding(bytes);
     let is_source = |(_, type_oid, text): &(&str, u32, &[u8])| match *type_oid {
         _ if **text == *content => true,
         types::BOOL => matches!((*text, &*content), (b"t", b"true") | (b"f", b"false")),
         types::JSON | types::JSONB => {
-            // The documents are compared without whitespace.
+            // The empty spacing removes the whitespace between JSON tokens, so that formatting does not affect the comparison.
             with_json_spacing(text, b"") == with_json_spacing(&content, b"")
         }
         types::TIMESTAMP | types::TIMESTAMPTZ => is_same_time(text, &content),

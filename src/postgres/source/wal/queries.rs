@@ -69,7 +69,8 @@ impl Queries {
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
-                // A session that takes over raises the stored *epoch*, which fences this one.
+                // A session that takes over raises the stored *epoch*, which fences this one. `has_epoch_sql` is the condition that the
+                // stored epoch is still this session's.
                 let (snapshot, is_still_owner) =
                     read_snapshot(session, &owner.holder.has_epoch_sql()).await?;
                 if !is_still_owner {
@@ -111,11 +112,13 @@ impl Queries {
                 owner.update(session, |state| change.apply(state)).await?;
                 Response::Written {
                     state: owner.state().clone(),
-                    // The tracker needs these to tell the relay's writes of its state from transactions that may have added rows.
+                    // These are the transactions in which the relay has written its state. The tracker must distinguish them from the
+                    // application's transactions, which may have added outbox rows.
                     own_transactions: owner.transactions().clone(),
                 }
             }
             Query::WalEnd => Response::WalEnd(functions::wal_end(session).await?),
+            // Find out whether `init` has migrated the stored state from the legacy format 0, in which the relay stores no progress.
             Query::Format => {
                 let format =
                     StateFormat::read(session, source.slot.as_deref().unwrap_or_default()).await?;

@@ -2,9 +2,11 @@
 //! Otherwise a live event could overtake a parked one that is still stored under its old sink or ordering key.
 //!
 //! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it.
-//! Updates go through [`EpochHolder::execute_fenced`]. It binds the slot to `$1`, and to `$2` the *epoch*, a number that each
-//! takeover raises. It also defines the relation `holder`, which has a row only while the caller owns the relay.
-//! In these statements, `kept` is the stored row, and `given` has its new values.
+//!
+//! An [`EpochHolder`] is the caller's right to write: its slot's name and its *epoch*, a number that each takeover raises. Updates go
+//! through [`EpochHolder::execute_fenced`], which binds the slot to `$1` and the epoch to `$2`, and returns the places of the changed rows.
+//! It also defines the relation `holder`, which has a row only while the caller owns the relay. In these statements, `kept` is the stored
+//! row, and `given` has its new values. `encoding.escape` escapes the bytes that the database's encoding cannot store as text.
 
 use std::collections::BTreeSet;
 
@@ -77,6 +79,7 @@ pub async fn reroute(
                 .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             cursor = (row.stored.commit_lsn, row.stored.ordinal.into(), row.id_hash);
 
+            // Give the row its table's current column names in memory, and learn whether any of them has changed.
             let is_renamed =
                 column_cache.update_column_names(session, &mut row.stored, holder.encoding).await?;
             let mut event = read::decode_event(&config.source, &row.stored, &mut shape_cache);

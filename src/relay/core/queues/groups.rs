@@ -6,6 +6,8 @@
 //!           └──────── an event fails ───────┘
 //! ```
 //!
+//! A key is *blocked* while it has held or parked events. A *retry* is one attempt to deliver the waiting events of such a key.
+//!
 //! While a group is *failing*, one of its keys is retried after each backoff, as a *probe* for all of them. Once it has
 //! *recovered*, all its keys are retried. If the failure may be specific to an event, a probe says little about the other keys,
 //! so each also has its own backoff. The [scheduler](super::schedule) asks each group how many keys it may retry.
@@ -37,7 +39,8 @@ const INVALID_EVENT_BACKOFF: BackoffPolicy =
 /// One invalid event says nothing about the others, so this many keys are retried together.
 const INVALID_EVENT_PROBES: usize = 10;
 /// After a failure of unknown scope, each success grants this many *early retries*, in which a key skips its own backoff.
-/// If the destination has recovered, the retries then double with each round. If only one key has, just two are wasted.
+/// If the whole destination has recovered, the number of retries then doubles with each round. If only that one key has recovered,
+/// no more than two retries are wasted.
 const EARLY_RETRIES_PER_SUCCESS: usize = 2;
 const MAX_EARLY_RETRIES: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
@@ -45,8 +48,8 @@ const MAX_REJECTIONS: u32 = 3;
 /// Beyond this many groups, keys are grouped by sink and error code only. A destination template can give every event a
 /// different destination, so the number of groups would otherwise be unbounded.
 const MAX_GROUPS: usize = 1000;
-/// While this many groups exist, new ones are logged at most once per [`LOG_INTERVAL`]. It is also the most groups that one
-/// call of [`FailureGroups::remove_unused`] logs as resolved.
+/// Every new group is logged until this many groups exist. From then on, at most one is logged per [`LOG_INTERVAL`]. This is also the
+/// most groups that one call of [`FailureGroups::remove_unused`] logs as resolved.
 const MAX_LOGGED_GROUPS: usize = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -150,7 +153,7 @@ impl FailureGroup {
     /// more of them than one round of probes covers.
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently()
-            // A key is not in `key_count` while its events are being retried from memory, so the retries are added.
+            // A key whose events were only held in memory leaves the group while they are retried. Adding the running retries counts it.
             && self.key_count + self.running_retries > self.probes_per_round()
     }
 

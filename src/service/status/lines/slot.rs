@@ -67,7 +67,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
 
     let mut lines =
         vec![lag_line(status), time_left_line(monitor), slot_line(status), wal_line(status)];
-    // The budget is how much WAL the slot may retain during an outage before events are parked.
+    // The budget is how much WAL the slot may retain during an outage before events are parked. It gets a line only while it is in use.
     let budget = status.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     lines.extend(
         budget.map(|budget| StatusLine::new("WAL", budget.to_string()).with_tone(Tone::Warning)),
@@ -75,6 +75,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     lines.extend(monitor.walsender.iter().map(|sender| walsender_line(sender, monitor)));
     lines.extend(status.pgoutput.map(pgoutput_line));
     lines.extend(busy_walsender_line(monitor).into_iter().chain(spill_line(monitor)));
+    // `holding` lists the open transactions that keep the slot from releasing WAL.
     lines.extend(transaction_lines(&monitor.holding));
     lines.extend(monitor_lines(monitor));
     lines
@@ -146,6 +147,8 @@ fn time_left_line(monitor: &SlotReport) -> StatusLine {
 fn explain_missing_forecast(monitor: &SlotReport) -> (&'static str, Tone) {
     match &monitor.slot {
         Some(slot) if slot.is_lost() => ("none: the slot is lost", Tone::Bad),
+        // A slot with a `safe_wal_size` has a limit, so the lack of a forecast means that it is not approaching that limit. `free_bytes`
+        // is the free space on the WAL volume, if that is monitored.
         Some(slot) if slot.safe_wal_size.is_some() && monitor.free_bytes.is_none() => {
             ("the slot is not at risk; the WAL volume is not monitored", Tone::Plain)
         }
@@ -217,7 +220,7 @@ fn wal_line(status: &StatusSnapshot) -> StatusLine {
 }
 
 /// Returns the later of the relay's and the monitor's confirmed position, or `None` if neither knows one. The relay's is
-/// zero before it streams, and is outdated on a standby, whose slot another instance advances.
+/// zero before it streams, and is outdated on a standby instance, whose slot another instance advances.
 fn confirmed_position(status: &StatusSnapshot) -> Option<Lsn> {
     let StatusSnapshot { relay, monitor, .. } = status;
     let sampled_lag = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);

@@ -4,6 +4,8 @@
 //! returns the fix of the warning that has all the given words, and `code_spans` the parts of a fix between backticks.
 //!
 //! The relay's sink is named `tasks`, and `create_layout` declares the exchange and the queues that it sends to. `ctl` runs `rabbitmqctl`.
+//! `version.postgres()` is the PostgreSQL version that the tests pair with that RabbitMQ version. A string such as `"size"` is only a label
+//! in the name of the virtual host or database.
 
 use super::*;
 use crate::support::PrivateRabbit;
@@ -76,6 +78,7 @@ async fn a_resource_alarm_is_named(version: RabbitVersion) {
     assert_eq!(code_spans(&fix), ["rabbitmq-diagnostics alarms"]);
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
 
+    // Requiring more free space than any disk has raises the disk alarm. RabbitMQ's default of 50 MB then clears it.
     broker.node().ctl(&["set_disk_free_limit", "900000GB"]);
     wait_for_warning(&settings, &["has a disk space alarm"]).await;
     broker.node().ctl(&["set_disk_free_limit", "50MB"]);

@@ -104,7 +104,7 @@ async fn oversized_events_are_singled_out_from_their_batch(server: Server) {
 
 /// An event of 1.2 MB exceeds Kafka's default limit of 1,048,588 bytes. It arrives unchanged once the limit is raised.
 async fn an_oversized_event_is_delivered_once_the_limit_is_raised(server: Server) {
-    let mut fixture = Fixture::start(server, "a10d", &[]).await;
+    let mut fixture = Fixture::start(server, "a10d", /* topic_config */ &[]).await;
     fixture
         .commit(&[(1, KEY, SMALL_BYTES), (2, KEY, 1_200_000), (3, OTHER_KEY, SMALL_BYTES)])
         .await;
@@ -122,7 +122,7 @@ async fn an_oversized_event_is_delivered_once_the_limit_is_raised(server: Server
 
 /// The relay reads and discards a payload of 100 MB in pieces. It never sends it, and keeps its replication connection.
 async fn an_event_over_max_event_size_is_never_held_in_memory(server: Server) {
-    let mut fixture = Fixture::start(server, "a10e", &[]).await;
+    let mut fixture = Fixture::start(server, "a10e", /* topic_config */ &[]).await;
     let original_pid = fixture.database.walsender().await.unwrap().pid;
     let size = 100_000_000;
     fixture

@@ -30,7 +30,8 @@ async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
         fixture.wait_for_delivery(2).await;
         fixture.delivery_history().await
     };
-    // The backfill sends 1 and 3. The slot then sends the deleted 2, so it must also repeat 3.
+    // The backfill sends 1 and 3. The slot then sends the deleted 2, so it must also repeat 3. The sabotage omits 3 as a duplicate
+    // of the backfill, although an earlier event of its key has just been sent.
     assert_eq!(
         run_without_and_with_sabotage("suppress_per_event", "wal", ADD_XID_COLUMN, run).await,
         (vec![1, 3, 2, 3], vec![1, 3, 2])
@@ -43,6 +44,7 @@ async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
     let fixture = Fixture::new("wal", no_ddl).await;
     let mut relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture.insert_events(1..=3).await;
+    // Wait until all events are confirmed, and none is parked.
     fixture.outbox.wait_settled_with_parked([]).await;
     relay.terminate().await;
 
@@ -69,7 +71,7 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
         fixture.wait_for_row(r#"SELECT 1 FROM pgoutbox.relay WHERE resend @? '$.tables.* ? (@.closed_gap.stage == "passed" && !exists(@.pin))'"#).await;
         fixture.delivery_history().await
     };
-    // The backfill sends 2 and the slot sends 1, so only a second backfill can end the key on 2.
+    // The backfill sends 2 and the slot sends 1, so only a second backfill can end the key on 2. The sabotage omits that second backfill.
     assert_eq!(
         run_without_and_with_sabotage("never_repeat_backfill", "wal", ADD_XID_COLUMN, run).await,
         (vec![2, 1, 2], vec![2, 1])
@@ -99,6 +101,7 @@ async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
     let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    // The long interval keeps the relay's periodic monitoring from running again during the test.
     fixture.set_config("monitor", json!({"interval": "10m"}));
     let sql = fixture.outbox.database.sql();
     let name = fixture.outbox.database.name();
@@ -148,6 +151,8 @@ async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
         wait_until("a free slot", async || sql.try_run(&drop_slot).await.ok()).await;
 
         fixture.respond_by_event_number(|_| 204);
+        // `recover` replaces the lost slot. The relay must then backfill 3 again, which the sabotage omits. Event 2 is gone, because
+        // its row was deleted.
         fixture.assert_exit_and_output(0, "recover", "");
         let _relay = fixture.start_relay();
         fixture.delivery_history().await
@@ -171,6 +176,7 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
 
     // Event 3 now exists only in the parking table, so event 2 must stay parked ahead of it.
     fixture.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 3").await;
+    // `recover --all` makes the relay backfill every row that is still in the table.
     fixture.assert_exit_and_output(0, "recover --all", "");
     let _relay = fixture.start_relay();
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) > 2").await;
@@ -185,6 +191,7 @@ async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_that_loses_a_takeover_does_not_suspend_the_parked_events() {
+    // The mode `table` selects polling.
     let sabotage = None;
     let fixture = Fixture::on_private_server("table", ADD_XID_COLUMN, sabotage).await;
     fixture.respond_by_event_number(|_| 422);
