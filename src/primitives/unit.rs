@@ -152,6 +152,7 @@ mod tests {
         assert_eq!(parse_bytes("1048576"), Some(1 << 20));
         assert_eq!(parse_bytes("8Mi"), Some(8 << 20));
         assert_eq!(parse_bytes("16mb"), Some(16_000_000));
+        // 1.5 × 2³⁰ is 3 × 2²⁹.
         assert_eq!(parse_bytes("1.5Gi"), Some(3 << 29));
         assert_eq!(parse_bytes("0.05kB"), Some(50));
         for wrong in

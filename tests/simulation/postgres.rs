@@ -2,6 +2,14 @@
 //!
 //! A seed determines a *history*: a list of actions, such as inserts, DDL and failovers. A history that violates a
 //! guarantee is shrunk, and printed as a regression test.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `actions`, `generate` | Define the actions, and turn a seed into a history |
+//! | `schema`, `server`, `receipts` | Model the outbox tables, the server with its WAL and slot, and the receipts with their audit |
+//! | `world`, `checks` | Run one history, and check the guarantees |
+//! | `surveys`, `guard`, `stream`, `backfill`, `session` | Replace the survey task, the WAL guard and reader, the backfill and the driver |
+//! | `regressions`, `sabotage` | Replay histories that once failed, and prove that the checks detect deliberate bugs |
 
 mod actions;
 mod generate;
@@ -43,6 +51,7 @@ fn generated_histories_record_only_settled_rows_as_processed() {
                 // This run only prints the steps of the shrunk history.
                 drop(world::run(&history, VERBOSE));
             }
+            // The `replay` call in this message can be pasted into the module `regressions`.
             format!("{violation}\nreplay(&{history:?});")
         })
     });

@@ -6,7 +6,8 @@
 //! - `Insert(key, topic, kind)` writes an event. Topics 0 and 1 are Kafka's, and 2 and 3 RabbitMQ's or the webhook's.
 //! - `Run` lets the source, the sinks and the store do their pending work, and `Wait` takes milliseconds.
 //! - `Deny` and `Allow` make a topic fail and recover. `Isolate` degrades one under load, and `Heal` ends all faults.
-//! - `Resend(key)` starts a resend of that key. While one runs, it advances that one, by more steps for a higher number.
+//! - `Resend(key)` starts a resend of that key. If a resend is already running, the action instead advances that resend, by more steps
+//!   for a higher number.
 //! - `Takeover` freezes the relay, which is *superseded* by another, and resumes when that one exits.
 //! - `LoseStandby` makes new commits invisible to queries, although the slot streams them.
 //! - `ReadTable(n)` starts a backfill of n events, and `DeleteRow(n)` deletes the row that has n newer ones.
@@ -15,6 +16,7 @@
 //!
 //! A key must *end on* its newest event, which means that this event reaches the destination last. A resend may *list* a key or a table
 //! as incomplete, which *excuses* it from that. The setting `Webhook` replaces RabbitMQ with a webhook that deduplicates resent events.
+//! `KafkaBatches` models Kafka's batches and their sequence numbers. `THREAD_FAULT` enables a sabotage for the current thread only.
 //!
 //! | Check | Is violated if |
 //! |---|---|
@@ -49,13 +51,16 @@ fn every_sabotage_of_the_core_is_caught() {
         (Fault::InventEvent, Check::Delivery),
         // This ends a key's resend without repeating the new events that arrived meanwhile.
         (Fault::EndStale, Check::LastRecord),
+        // This does not list the keys that a resend leaves incomplete.
         (Fault::ForgetIncomplete, Check::LastRecord),
         (Fault::ResendPastFailure, Check::Resend),
         (Fault::IgnoreWalBudget, Check::Isolation),
         // This leaves parked events with their old routes after a change of the configuration.
         (Fault::SkipReroute, Check::Order),
+        // This rejects an event that needs a newer schema version, without first asking the registry for one.
         (Fault::SkipSchemaRefresh, Check::Confirmation),
         (Fault::ConfirmBeforeReceipt, Check::Receipt),
+        // This removes a delivered event from the parking store before its receipt is stored.
         (Fault::RemoveBeforeReceipt, Check::Receipt),
     ] {
         THREAD_FAULT.set(Some(fault));
@@ -75,9 +80,10 @@ fn every_sabotage_of_the_core_is_caught() {
 fn isolating_a_degraded_destination_needs_breakers_adaptive_concurrency_and_backoff_per_key() {
     for (fault, degradation) in [
         (Fault::NeverOpenBreaker, Degradation::Hangs),
+        // This sabotage lets one destination take all of its sink's concurrent requests.
         (Fault::FixedConcurrency, Degradation::Hangs),
         (Fault::FixedConcurrency, Degradation::Throttles),
-        // The destination fails key 0 and all higher keys.
+        // This sabotage retries only one of the keys that fail for the same cause. The destination fails key 0 and all higher keys.
         (Fault::ShareBackoff, Degradation::FailsKeys(0)),
     ] {
         assert_caught(
@@ -89,6 +95,7 @@ fn isolating_a_degraded_destination_needs_breakers_adaptive_concurrency_and_back
     }
 }
 
+/// The sabotage keeps sending after another relay has taken over.
 #[test]
 fn a_superseded_relay_starts_no_request() {
     use Action::*;
@@ -121,6 +128,7 @@ fn a_takeover_excuses_only_the_duplicates_that_were_in_flight() {
     );
 }
 
+/// The sabotage retries a parked dead letter by sending the original event to its normal destination.
 #[test]
 fn a_parked_dead_letter_does_not_return_to_its_route() {
     use Action::*;
@@ -137,7 +145,8 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
     }
 }
 
-/// The sabotage sends without that write, so after the crash nothing shows that the canceled resend has left the key incomplete.
+/// The sabotage resends a key's events without first storing that it has started the key. After the crash, nothing then shows that the
+/// canceled resend has left the key incomplete.
 #[test]
 fn a_resend_stores_a_key_as_started_before_it_sends() {
     use Action::*;
@@ -152,6 +161,7 @@ fn a_resend_stores_a_key_as_started_before_it_sends() {
     );
 }
 
+/// After the crash, the sabotage retries the rejected first event, which then arrives after the second one.
 #[test]
 fn a_resumed_resend_omits_the_rows_that_a_webhook_has_rejected() {
     use Action::*;
@@ -168,6 +178,7 @@ fn a_resumed_resend_omits_the_rows_that_a_webhook_has_rejected() {
     assert_caught(Fault::RetryRejected, Check::Resend, Setting::Webhook, &[&events, &resend]);
 }
 
+/// The sabotage lists a table as incomplete although the resend has finished it.
 #[test]
 fn a_resend_needs_a_reason_to_list_a_table() {
     use Action::*;
@@ -200,6 +211,7 @@ fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
     );
 }
 
+/// The sabotage lists a key as incomplete although the resend has finished it.
 #[test]
 fn an_earlier_fault_is_no_reason_to_list_a_key() {
     use Action::*;
@@ -215,6 +227,7 @@ fn an_earlier_fault_is_no_reason_to_list_a_key() {
     }
 }
 
+/// The webhook rejects the key's newest event during the resend. The sabotage lists the key under the wrong destination.
 #[test]
 fn a_listed_key_excuses_only_the_destination_that_it_names() {
     use Action::*;
@@ -251,6 +264,7 @@ fn a_new_partition_is_used_only_after_the_position_is_stored() {
     }
 }
 
+/// The sabotage queries the rows to resend while the newest one is delivered but still invisible, so the resend ends on an older event.
 #[test]
 fn a_resend_queries_rows_only_once_the_streamed_ones_are_visible() {
     use Action::*;
@@ -281,7 +295,7 @@ fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
     );
 }
 
-/// A backfilled row may have a transaction ID from another server, which never becomes visible.
+/// A backfilled row may have a transaction ID from another server, which never becomes visible. The sabotage waits for it anyway.
 #[test]
 fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
     use Action::*;
@@ -297,6 +311,7 @@ fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
     );
 }
 
+/// The sabotage starts to resend while the table's rows still await their first delivery.
 #[test]
 fn a_resend_does_not_overtake_the_backlog() {
     use Action::*;
@@ -306,7 +321,8 @@ fn a_resend_does_not_overtake_the_backlog() {
     assert_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
 }
 
-/// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches in order.
+/// Kafka forgets a producer whose records have old timestamps, and then no longer keeps its batches in order. The sabotage has
+/// several batches of such records in flight anyway.
 #[test]
 fn old_records_need_a_single_batch_in_flight() {
     // In both scripts, the first of two batches in flight fails. The records are backdated, or age during an outage.
@@ -326,6 +342,7 @@ fn generated_histories_catch_pipelined_old_records() {
     assert!(world::run(&history).is_ok(), "fails without the fault too: {history}");
 }
 
+/// The sabotage takes a Kafka delivery report as proof of delivery even if it has no offset.
 #[test]
 fn a_report_without_an_offset_proves_no_delivery() {
     // In this script, Kafka forgets the producer while two batches are in flight, and the first of them fails.

@@ -5,7 +5,10 @@
 //! order. `ensure!` returns a violation of the named check, and `coverage` only counts the situations that were reached.
 //!
 //! The `observe_` methods record what has happened in `world.facts`, which the checks read. An action's `nth` selects one of its
-//! candidates, such as the messages in flight.
+//! candidates, such as the messages in flight. `world.conditions` says how the brokers currently behave. A resend `is_open` until it ends.
+//!
+//! The submodules run the actions that are scenarios with their own checks: an outage of all destinations (`outage`), a catch-up in which
+//! no key may starve (`progress`), and a degraded destination that must not delay the others (`timeliness`).
 
 mod outage;
 mod progress;
@@ -87,6 +90,7 @@ impl<'a, 'h> Session<'a, 'h> {
         schema: &'a mut LoadedSchema,
         start: Position,
     ) -> Self {
+        // Take over the store. `lease` identifies this session as its owner, and `content` tells the core what is already parked.
         let (lease, mut content) = world.store.open(start, &mut world.wal);
         content.takes_receipts = world.has_setting(Setting::Receipts);
         Self {
@@ -124,6 +128,7 @@ impl<'a, 'h> Session<'a, 'h> {
             } else if self.world.is_healed() && self.unfinished_work().is_none() {
                 ensure!(Memory, self.window.reserved_bytes() == 0, "an idle core holds a buffer");
                 self.run_resender(MAX_RESEND_STEPS)?;
+                // Each key's newest event must be the last that its destination has received.
                 self.world.check_last_records()?;
                 return Ok(Exit::Drained);
             }
@@ -200,6 +205,7 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             Action::RunSink(broker) => self.run_sink(broker)?,
             Action::RunStore => self.run_store()?,
+            // A write makes a message in flight reach the broker, which stores or rejects it. Its acknowledgement is a separate action.
             Action::Write(broker, nth) => self.with_client(broker, |it| it.write(nth))?,
             Action::Ack(broker, nth) => self.with_client(broker, |it| it.ack(nth))?,
             Action::AckOnly(broker, nth) => {
@@ -219,9 +225,11 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::Backdate(minutes) => {
                 self.change_conditions(|it| it.record_age_minutes = minutes);
             }
+            // The broker unexpectedly forgets the idempotent producer's sequence numbers.
             Action::EvictProducer => self.with_client(Broker::Kafka, Client::evict_producer)?,
             Action::Reports => self.take_reports()?,
             Action::ResetConnection(broker) => {
+                // The messages in flight are lost, and the relay must send them again. `SlowStart` is its normal pace.
                 self.with_client(broker, |it| it.reset(Pace::SlowStart))?;
             }
             Action::BrokerDown(broker) => {
@@ -247,9 +255,11 @@ impl<'a, 'h> Session<'a, 'h> {
             // This degrades the topic under load, and checks that the events of other topics stay timely.
             Action::Isolate(topic, how) => self.check_isolation(topic, how)?,
             Action::Outage(broker, events) => {
+                // `broker` itself stays up, but its topics become unavailable, and the other broker goes down.
                 let is_down = false;
                 self.run_outage(broker, events, is_down)?;
             }
+            // This outage continues until the retained WAL exceeds the budget.
             Action::LongOutage(broker, events, is_down) => {
                 self.run_long_outage(broker, events, is_down)?;
             }
@@ -356,7 +366,7 @@ impl<'a, 'h> Session<'a, 'h> {
     fn heal(&mut self) -> Checked {
         self.world.commit();
         self.world.wal.restore_standby();
-        // Three calls are enough to complete a pending refresh, and to begin and complete another.
+        // Each call either begins or completes a refresh of the schemas. Three calls complete a pending one, and then run a new one.
         for _ in 0..3 {
             self.schema.refresh(self.world.now.instant);
         }
@@ -411,13 +421,15 @@ impl<'a, 'h> Session<'a, 'h> {
         let (situation, exit) = match end {
             SessionEnd::SourceLost(_) => (Reached::Reconnect, Exit::Reconnect(resume)),
             SessionEnd::Stopped => (Reached::CleanStop, Exit::Process),
-            // A reopen is counted as the adoption of new partitions, which need a new session.
+            // The core needs a new session before it uses a topic's added partitions, so coverage counts a reopen as that situation.
             SessionEnd::Reopen => (Reached::NewPartition, Exit::Reopen),
             SessionEnd::Exit(failure) => panic!("exited without `on_halt: exit`: {failure}"),
         };
         self.world.coverage.record(situation);
 
         if self.core.is_connected() {
+            // Like the real driver, keep passing positions to the core while it can still confirm them: all its events are settled, or it
+            // waits for its parked events to become durable.
             while (self.core.is_idle() || self.core.awaits_barrier())
                 && let Some(batch) = self.next_batch(MAX_BATCH)
             {
@@ -491,6 +503,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 .then(|| RetainedLog { end: wal.end(), budget: WAL_BUDGET });
             self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
 
+            // In both states the WAL budget is exceeded. `Capped` means that parking has reached the limit on the WAL that it may write.
             self.world
                 .coverage
                 .record_if(Reached::WalPressure, self.budget_state() == BudgetState::Parking);
@@ -578,8 +591,9 @@ impl<'a, 'h> Session<'a, 'h> {
             .jobs
             .iter()
             .filter(|other| discriminant(*other) == discriminant(&job));
-        // Only one job of each kind may be pending, except that `Record`, which writes receipts, may have two. Before the core removes
-        // delivered events from the store, it submits their receipts, even if an earlier write of receipts is still pending.
+        // Only one job of each kind may be pending, with two exceptions. `RecordRejection` jobs are not limited. `Record`, which writes
+        // receipts, may have two: before the core removes delivered events from the store, it submits their receipts, even if an earlier
+        // write of receipts is still pending.
         let max_pending = if matches!(job, StoreJob::Record(_)) { 2 } else { 1 };
         let is_within_limit = pending.count() < max_pending;
         ensure!(

@@ -2,7 +2,8 @@
 //! An ambiguous choice is an error that tells the user which flag resolves it.
 //!
 //! A [`Candidate`] is a connector in the file. Its `assumptions` are sentences for the import's summary.
-//! [`FileContents`] lists the errors of the parts that could not be parsed as `unreadable`.
+//! [`FileContents`] lists the errors of the parts that could not be parsed as `unreadable`. Two sets of options have the same
+//! `comparison_key` if they are equal apart from the connector's name.
 
 use std::collections::HashMap;
 
@@ -96,7 +97,7 @@ fn deduplicate(all: Vec<Candidate>) -> Vec<Candidate> {
     let mut names_by_options: HashMap<_, Vec<Option<&str>>> = HashMap::new();
     let mut kept_indices = Vec::new();
     for (index, candidate) in order {
-        // The comparison key consists of all options except the connector's name.
+        // These are the names of the connectors with equal options that were kept so far.
         let kept_names = names_by_options.entry(candidate.options.comparison_key()).or_default();
         let has_new_name = name(candidate).is_some() && !kept_names.contains(&name(candidate));
         if kept_names.is_empty() || has_new_name {

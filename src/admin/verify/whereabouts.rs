@@ -11,8 +11,8 @@ use crate::relay::receipt::{Disposition, FinalOutcome, Receipt};
 use crate::sink::ClusterIdentity;
 use crate::sink::kafka::log::TopicLogs;
 
-/// The name of the sink that prints events, in a trial or a configuration without `sinks`. It can occur in receipts,
-/// because up to release 0.6.0 a printing trial could take over a polling relay and consume its events.
+/// The name of the default sink, which only prints events, in a trial or a configuration without `sinks`. Old receipts can name it:
+/// up to release 0.6.0, a trial could continue from a polling relay's stored progress, and so print events that were meant for Kafka.
 const PRINTING_SINK: &str = "stdout";
 
 /// Where an event went, according to its receipt.

@@ -83,6 +83,7 @@ impl Consumers {
     ) -> Result<Self, Failure> {
         let mut relays = Vec::new();
         let config = &outbox.config;
+        // The `registry` lists the groups of pgoutbox relays, and `relay_states` gives the stored state of each shard of a group.
         for group in registry.groups().await? {
             // If our own group has not registered the topic yet, it needs all of its rows.
             let default_start = (group.name == config.group).then(TopicStart::default);

@@ -153,7 +153,8 @@ impl SqlSession {
     /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
     pub(super) fn close_on_failover(mut self, cluster: &Settings, server: &Settings) -> Self {
         if cluster.follows_primary() {
-            // The history of logins is shared, so it reveals when another connection finds the primary elsewhere.
+            // All connections with these settings record their logins in one `history`. They accept only a primary, so a login to
+            // another address means that `server` has lost that role.
             let history = cluster.history.clone();
             let closed = self.closed.clone();
             let address = (server.host.clone(), server.port);
@@ -184,7 +185,8 @@ impl SqlSession {
 
     /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`.
     ///
-    /// This does not send `sql`, which is needed to redact an error, whose message may quote names from the statement, but not row data.
+    /// This function does not send `sql`, and uses it only to keep row data out of a server error. A name that occurs in the statement is
+    /// known not to be row data, so the error's message may show it.
     async fn await_response_within<T>(
         &self,
         doing: &str,
@@ -493,6 +495,7 @@ impl SqlSession {
         statement: &(impl ToStatement + ?Sized),
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
+        // A prepared statement's text is not available here. It would only serve to redact an error.
         let unknown_sql = "";
         self.await_response(doing, unknown_sql, self.client.query_one(statement, parameters)).await
     }

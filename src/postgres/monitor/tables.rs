@@ -77,15 +77,16 @@ impl TableMonitor {
         // A state that was copied from another database, as by restoring a dump, is not trusted, so its gaps are not counted.
         let may_have_gaps =
             stored.is_trusted && stored.current_state().is_some_and(State::may_have_gaps);
-        // A relay in WAL mode that is catching up from its tables creates its slot afterwards.
+        // A relay in WAL mode whose stored source is still `Tables` is catching up from its tables, and creates its slot only afterwards.
+        // The meter counts its backfill as running until then.
         let awaits_slot = !is_polling
             && stored.current_state().is_some_and(|it| it.checkpoint.source == Source::Tables);
         if !may_have_gaps {
             let no_backfills = BTreeMap::new();
             self.backfill = self.backfill_meter.update(no_backfills, awaits_slot, Instant::now());
         }
-        // Without gaps, only a polling relay has rows to count. Even that count is skipped while `is_idle` says that the backlog was
-        // empty at the last count, and still counts as empty.
+        // Without gaps, only a polling relay has rows to count. Even that count is skipped while `is_idle` holds: the last count was zero,
+        // and either it is still cached or nobody but the relay has committed anything since.
         if !may_have_gaps && (!is_polling || self.backlog_counter.is_idle(session, &stored).await?)
         {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
@@ -103,6 +104,7 @@ impl TableMonitor {
                 self.catalog.insert((catalog, stored.table_oids()))
             }
         };
+        // `current_state`, used above, is `None` if the state was last written in an older format. `effective_state` converts such a state.
         let state = stored.effective_state(catalog, Some(source));
         if may_have_gaps {
             self.backfill = self.backfill_meter.update(

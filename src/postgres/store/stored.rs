@@ -129,7 +129,8 @@ impl StoredState {
             .collect()
     }
 
-    /// Returns the content of the state row, unless a format 1 release has run since it was written.
+    /// Returns the content of the state row, unless a format 1 release has run since it was written. Such a release raises
+    /// the first row's epoch, but not the copy of the epoch in the checkpoint.
     pub fn current_state(&self) -> Option<&State> {
         self.saved_state.as_ref().filter(|state| state.checkpoint.epoch == Some(self.row.epoch))
     }
@@ -169,12 +170,14 @@ impl StoredState {
             if before_downgrade.pin_of(*oid).is_some() {
                 continue;
             }
+            // `filter` is the SQL condition for the rows that are this relay's events. `name` is the table name under which its events
+            // are parked, so the stored one is kept even if the table has been renamed since.
             let filter =
                 entry.filter.clone().or_else(|| before_downgrade.entry(*oid)?.filter.clone());
             let name = before_downgrade.entry(*oid).unwrap_or(entry).name.clone();
 
             // A table that was configured but had no entry yet still needed its first backfill, which the earlier release did not run.
-            // It gets no entry, so that it still counts as new.
+            // It gets no entry, so that it still counts as new. `matches` tests the name against the tables that were configured then.
             if before_downgrade.entry(*oid).is_none() && before_downgrade.registry.matches(&name) {
                 continue;
             }
@@ -246,7 +249,7 @@ impl JoinedRows {
             Some(_) => self.is_original,
             None => row.system_identifier == self.system,
         };
-        // `State::is_trusted` returns its argument, unless a sabotage is active.
+        // `State::is_trusted` only passes its argument through. It exists so that a sabotage can make the relay trust a restored copy.
         let is_trusted = State::is_trusted(is_original && self.is_home);
         Ok(StoredState {
             row,

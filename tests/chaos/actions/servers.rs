@@ -2,6 +2,7 @@
 //!
 //! A *walk* is one seeded run of random actions. An action gets the index of a random relay, and returns whether it was
 //! possible. `Walk::write` commits a few random events. `execute_unless_locked` runs SQL, and returns false if a lock prevented it.
+//! `live_relays` lists the relays that have not been dropped, whether or not they are running.
 
 use rand::Rng;
 
@@ -97,9 +98,9 @@ pub fn recreate_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
 /// Promotes a standby that lacks the last few commits.
 pub fn failover(walk: &mut Walk, _: usize) -> Result<bool> {
     let standby = walk.server.create_standby()?;
-    // `scheduled` lists the events in the schedule table that later actions may reschedule or cancel. Keep only those without a due time.
-    // The old primary may still deliver one of the others. Its row would remain in the standby's schedule table, where an action could
-    // then cancel an event that was already delivered.
+    // `scheduled` lists the events in the schedule table that later actions may reschedule or cancel. An event with a due time may still
+    // be delivered from the old primary, while its row remains in the standby's schedule table. After the failover, an action could then
+    // cancel an event that was already delivered. To prevent that, keep only the events without a due time in the list.
     walk.scheduled.retain(|&number| walk.events[number].due.is_none());
 
     // The standby receives no further WAL, so the failover loses every event that is written from here on.

@@ -34,6 +34,7 @@ fn outbox_tables(extra_options: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn table_regexes_become_names_with_wildcards() {
+    // Each case is a value of Debezium's `table.include.list`, and the expected table patterns, separated by spaces.
     for (list, names) in [
         (r"^public\.outbox$, public.outbox", "public.outbox"),
         (r"tenant_.*\.outbox", "tenant_*.outbox"),
@@ -76,6 +77,7 @@ fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
     };
     assert_eq!(outbox_tables(&list_and_predicate(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
     assert_eq!(outbox_tables(&list_and_predicate("", r".*\.a\.events")), ["a.events"]);
+    // The import fails if it cannot work out which of the listed tables the pattern selects, or if the pattern selects none.
     assert_contains(
         &import_error(&connector_json(&list_and_predicate(r"a\..*", ".*outbox.*"))),
         "may select only some tables",
@@ -146,6 +148,7 @@ fn options_are_carried_over_or_reported() {
             "/shop?sslcert=/a%20b&sslkey=k&sslpassword=${env:PGSSLPASSWORD}\n",
         ),
         (&[("driver.ssl", "true")], "/shop?sslmode=verify-full\n"),
+        // The regex group `$1` becomes a column's placeholder, of which only the opening `${` is checked.
         (&[("transforms.outbox.route.topic.replacement", "${S:-a}.$1")], "topic: ${env:S:-a}.${"),
         // The variable defaults to pgoutput, so the relay can take over the connector's slot, whose default name is `debezium`.
         (&[("plugin.name", "${PLUGIN:-pgoutput}")], "slot: debezium\n"),
@@ -164,6 +167,7 @@ fn options_are_carried_over_or_reported() {
             "amqp://${env:H:-mq}:1/${env:V}",
         ),
         (&[rabbit, ("sink.rabbitmq.exchange", "${E}")], "exchange: ${env:E}"),
+        // `$$` is an escaped dollar sign, so this is no environment variable, and stays unchanged.
         (&[rabbit, ("sink.rabbitmq.routingKey", "$${id}")], "routing_key: $${id}"),
     ];
     for (options, part) in cases {
@@ -171,6 +175,7 @@ fn options_are_carried_over_or_reported() {
         assert_contains(&output, part);
         assert!(!output.contains("hush"), "{output}");
     }
+    // The import must know the converter, so it cannot leave that option to an environment variable.
     assert_contains(
         &import_error(&connector_json(&[("value.converter", "${C}")])),
         "--set value.converter=VALUE",

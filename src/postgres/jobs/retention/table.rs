@@ -26,8 +26,11 @@ SELECT EXISTS (SELECT FROM pg_attribute
 FROM pg_class AS class
 WHERE class.oid = to_regclass($1)";
 
-/// Checks the privilege on the overload of `pgoutbox.drop_partition` for table `$2` in schema `$1`. It joins the catalogs,
-/// which anybody may read, because the table may be in a tenant's schema on which the role has no privilege.
+/// Returns whether the role may execute `pgoutbox.drop_partition` for table `$2` in schema `$1`.
+///
+/// `init` creates one overload of that function for each table that it partitions by day, with the table's row type as the first
+/// argument. The query returns no row for any other table. It finds the table by joining the catalogs, which anybody may read, because
+/// resolving the table's name would fail in a schema on which the role has no privilege.
 const MAY_DROP_PARTITIONS_SQL: &str = "\
 SELECT has_function_privilege(pg_proc.oid, 'EXECUTE')
 FROM pg_proc

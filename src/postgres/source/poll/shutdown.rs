@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use crate::postgres::client::{CANNOT_CONNECT_NOW, Settings, connect};
 use crate::primitives::failure::Failure;
 
-/// Logs in once per `interval`, until the server refuses that because it is shutting down. Other failures, as on a full
-/// server or after a password change, do not affect the open connections.
+/// Logs in once per `interval`, until the server refuses that because it is shutting down. Other failures, such as too many
+/// connections or a changed password, are ignored, because they do not affect the open connections.
 pub(super) async fn wait_for_shutdown(
     settings: Settings,
     application_name: String,

@@ -1,8 +1,10 @@
 //! Decides which rows a backfill or a polling round omits, because the parking table has a *copy* of their event.
 //!
 //! The row of a dead or skipped event is always omitted. The row of a parked event is omitted unless its key is *rewound*,
-//! which means that an older event of the key is queued behind the copy. The row must then be sent again, or the key would
-//! end on that older event. Rows and copies are matched by a *digest*, which is a hash of the event.
+//! which means that an older event of the key is queued behind the copy. The row must then be sent again. Otherwise that
+//! older event would be the last one that consumers receive for the key.
+//!
+//! Rows and copies are matched by a *digest*, which is a hash of the event.
 //! [`Digests`] is a multiset of them, whose `remove_event` removes one occurrence and returns whether there was one.
 //!
 //! Which of two events is older follows from the table's *order column*, its identity or serial column.
@@ -42,7 +44,8 @@ impl CopyFilter {
         }
     }
 
-    /// Records the last parked event of a key, which rewinds the key if it is older than a copy. Add all copies first.
+    /// Takes the event at the end of a key's parked queue, with its value of the order column. If that event is older than one of the
+    /// key's copies, the key is marked as rewound. Call [`Self::add_copy`] for all copies first.
     pub fn add_queue_end(&mut self, stored: &ParkedEvent, order: Option<i64>) {
         if let Some(key) = queue_key(stored)
             && let Some(&newest_copy) = self.newest_copies.get(&key)
@@ -54,7 +57,8 @@ impl CopyFilter {
 
     /// Adds the digests of dead and skipped events. Those that were already added as copies are not counted twice.
     pub fn add_discarded(&mut self, digests: &[u64]) {
-        // All removals come first. In a single loop, the second of two equal digests would remove the first one again.
+        // Removing each digest before inserting it avoids the double count. All removals must come first: in a single loop, the second of
+        // two equal digests would remove the one that was just inserted.
         for &digest in digests {
             self.always_omitted.remove(digest);
         }
@@ -91,7 +95,8 @@ impl CopyFilter {
     }
 }
 
-/// Returns the hash of the event's ordering key, or `None` if it has none or no longer waits for its destination.
+/// Returns the hash of the event's ordering key, or `None` if it has none. It is also `None` unless the event is parked for its normal
+/// destination, which excludes a dead letter that is parked for its dead-letter destination.
 fn queue_key(stored: &ParkedEvent) -> Option<u64> {
     if stored.state != ParkedState::Parked || stored.dead_letter_cause().is_some() {
         return None;

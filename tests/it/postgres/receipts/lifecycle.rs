@@ -25,6 +25,7 @@ const COUNT_RECEIPTS: &str = "SELECT count(*) FROM pgoutbox.receipts";
 
 async fn a_period_without_receipts_raises_no_alarm(server: Server) {
     let outbox = Outbox::initialized(server).await;
+    // `auto`, the default, stores receipts in this database, so only row 2 is delivered without one.
     for (id, receipts) in [(1, "auto"), (2, "off"), (3, "auto")] {
         let mut relay =
             Relay::streaming(&outbox.settings.clone().with("source.postgres.receipts", receipts))
@@ -34,11 +35,12 @@ async fn a_period_without_receipts_raises_no_alarm(server: Server) {
         relay.terminate().await;
     }
 
-    // Turning receipts on again has moved the receipt horizon, so only row 3 is compared.
+    // Turning receipts on again has moved the receipt horizon, so the audit checks only row 3 for a receipt.
     assert_eq!(outbox.command_json("audit")["compared"], 1);
     assert_eq!([1, 2, 3].map(|id| outbox.traced_state(id)), ["delivered", "unknown", "delivered"]);
     outbox.clean_until_remaining_ids("").await;
 
+    // `drop` must report that it removes the relay's receipts, and must leave no schema `pgoutbox` behind.
     outbox.assert_exit_and_output(
         &format!("drop --force --url {}", outbox.database.admin_url()),
         0,
@@ -66,6 +68,7 @@ async fn receipts_expire_after_their_audit(server: Server) {
         (outbox.query_value(COUNT_RECEIPTS).await == "0").then_some(())
     })
     .await;
+    // Retention deletes the audited row 1, but must keep the unaccounted row 2.
     outbox.clean_until_remaining_ids("2").await;
     outbox.assert_exit_and_output("trace 1", 0, &["unknown, or expired before"]);
     assert_eq!(outbox.traced_state(2), "unaccounted");
@@ -74,8 +77,12 @@ async fn receipts_expire_after_their_audit(server: Server) {
 /// A publication `FOR ALL TABLES` would include the receipt table, and a subscriber that lacks that table would stop replicating.
 /// In such a database, `init` therefore creates the table only with `receipts: on`.
 async fn init_creates_no_receipt_table_by_default_if_all_tables_are_published(server: Server) {
-    let mut outbox =
-        Outbox::create_with_ddl(server, ", PRIMARY KEY (id)", /* table_options */ "").await;
+    let mut outbox = Outbox::create_with_ddl(
+        server,
+        /* extra_columns */ ", PRIMARY KEY (id)",
+        /* table_options */ "",
+    )
+    .await;
     outbox.run_sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
     let init = format!("init --url {}", outbox.database.admin_url());
     let exists = "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL";

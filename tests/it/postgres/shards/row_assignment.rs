@@ -1,6 +1,7 @@
 //! Tests that each row is relayed by exactly one shard, which the hash of its key selects.
 //!
-//! The fixture takes the source mode, `wal` or `table` (polling). Its methods identify a set by its number of shards.
+//! The fixture takes the source mode, `wal` or `table` (polling). `init_set(n)` runs `init` for a set of `n` shards. The *shard column*,
+//! whose value is hashed, is `aggregate_id`.
 
 use std::collections::HashSet;
 
@@ -36,6 +37,7 @@ async fn every_row_goes_to_exactly_one_shard(server: Server) {
         sql.run(&insert).await;
         sql.run(&insert).await;
         let row_count = 2 * 60;
+        // `Err` reports the progress so far, and the wait continues for as long as that number keeps changing.
         let ids_by_shard = wait_while_progressing("every row", async || {
             let ids_by_shard: Vec<_> = relays.iter().map(printed_ids).collect();
             let distinct = ids_by_shard.iter().flatten().collect::<HashSet<_>>().len();

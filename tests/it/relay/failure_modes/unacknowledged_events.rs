@@ -57,6 +57,7 @@ impl Fixture {
         kafka: &PrivateKafka,
         adjust_settings: impl FnOnce(Settings) -> Settings,
     ) -> Self {
+        // This is only a label in the names of the test's database and topics.
         let name_hint = "a04";
         let database = Database::create(server, name_hint).await;
         database.create_outbox().await;
@@ -82,6 +83,7 @@ impl Fixture {
     async fn insert_and_assert_blocked(&mut self) {
         let Self { relay, topics, database } = self;
         for n in 0..EVENT_COUNT {
+            // Commit an event of the aggregate `a` for the topic `order`, with the payload `{"n": N}`.
             database.insert("order", "a", n).await;
         }
         let first_commit_end = database.commit_end_lsns().await[0];

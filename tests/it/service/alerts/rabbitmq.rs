@@ -41,6 +41,7 @@ async fn backlog_lag_and_delivery_alerts_fire_while_a_queue_rejects_events(versi
     fixture.database.sql().run(fill).await;
 
     let cause = format!("exchange `{EXCHANGE}`");
+    // These are the alerts of `rules`, in order. `PgoutboxPublishErrors`, the alert of `failures_per_minute`, is checked separately.
     let names = [
         "PgoutboxBacklog",
         "PgoutboxSlotLagSeconds",

@@ -4,8 +4,9 @@
 //! *removal* deletes the delivered rows. A destination first gets a single event as a *probe*, and has recovered once that
 //! is delivered.
 //!
-//! Loaded events share a memory limit, the *capacity*, which is the window's bytes and half of its events. One destination
+//! Loaded events share a memory limit, the *capacity*: as many bytes as the window has, and half as many events. One destination
 //! may take half of the capacity that the others leave free. `Queues` tracks the waiting keys, and schedules their loads.
+//! A *retry* is one attempt to deliver a key's parked events.
 
 use super::*;
 use crate::outbox::{Transaction, Tuple, Value};
@@ -154,7 +155,7 @@ fn keys_of(events: &[LoadedEvent]) -> Vec<u64> {
     keys
 }
 
-/// A round has just enough loads for one page per key. The number of keys must be a multiple of `MAX_KEYS_PER_LOAD`.
+/// A round has just enough loads for one page per key. The number of keys must be a multiple of `MAX_KEYS_PER_LOAD`, which is 100.
 #[track_caller]
 fn assert_every_key_is_served_once_per_round(backlog: Backlog) {
     let mut catch_up = CatchUp::recovered(backlog);
@@ -219,6 +220,7 @@ fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
     let of_later_destination = catch_up.load_until_full();
     // A key's destination is `key % 2`.
     assert!(of_later_destination.iter().all(|event| event.key % 2 == probes[1].key % 2));
+    // About half is expected, so a third leaves a margin.
     assert!(of_later_destination.len() > of_slow_destination.len() / 3);
 }
 
@@ -226,6 +228,7 @@ fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
 fn many_destinations_together_leave_half_of_the_window_free() {
     let loaded = CatchUp::recovered(Backlog { keys: 3000, destinations: 30, failed_keys: 0 })
         .load_until_full();
+    // The upper bound is the capacity. The lower one shows that at least half of the capacity is used.
     assert!((WINDOW_EVENTS / 4..WINDOW_EVENTS / 2).contains(&loaded.len()), "{}", loaded.len());
 }
 
@@ -238,6 +241,7 @@ fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
     catch_up.deliver_one_load();
 
     let loaded = catch_up.load_until_full();
+    // A single destination gets about half of the window's bytes. The bounds allow a factor of two either way.
     assert!((WINDOW_BYTES / 4..WINDOW_BYTES).contains(&(loaded.len() * event_size)));
     // Each page has a single event.
     assert_eq!(keys_of(&loaded).len(), loaded.len());
