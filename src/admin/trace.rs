@@ -7,7 +7,7 @@
 //! and name, under which its receipts are stored. A table that was renamed or recreated can have several.
 //!
 //! The submodule `rows` finds the outbox rows, and `record` reads a delivered event back from Kafka. `answer` defines the result,
-//! [`TracedEvent`], whose methods `unaccounted`, `excluded`, `unsettled`, `exempt` and `unknown` each describe the event as being in that state.
+//! [`TracedEvent`], whose methods `unaccounted`, `excluded`, `unsettled`, `exempt` and `unknown` each describe an event in that state.
 
 mod answer;
 mod rows;

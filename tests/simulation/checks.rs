@@ -118,7 +118,7 @@ pub struct EventFacts {
     pub is_retracted: bool,
     /// It was in flight in a relay that was superseded, so it may reach the broker after events that the successor has sent.
     pub may_be_late: bool,
-    /// The WAL position after the write that put the event into the store of parked events. It is `None` while the event is not stored there.
+    /// The WAL position after the write that put the event into the store of parked events. It is `None` while the event is not there.
     pub stored_at: Option<Position>,
     /// The event is in the store of parked events, or was there earlier.
     pub was_stored: bool,
@@ -221,7 +221,7 @@ impl World<'_> {
             Observation::Written(message) => {
                 self.trace(&message);
                 self.check_message(&message)?;
-                // Check the order of a resent message. Brokers keep every message, but the simulated HTTP receiver deduplicates: it does not
+                // Check the order of a resent message. Brokers keep every message, but the simulated webhook deduplicates: it does not
                 // keep an event that the same resend has already delivered.
                 let is_kept = self.check_and_deduplicate(&message)?;
                 if is_kept {

@@ -107,7 +107,7 @@ impl ReshardPlan<'_> {
     async fn validate_slots(&self) -> Result<(), Failure> {
         let target_count = self.options.target_count;
         // `replaced` describes the set that the previous reshard has replaced, and `of` is its number of shards. If that equals
-        // `target_count`, its leftover slots have the names that are needed now. They are no conflict, because the command drops them first.
+        // `target_count`, its leftover slots have the names needed now. They are no conflict, because the command drops them first.
         if let Some(replaced) = self.stored_shards.replaced()
             && replaced.of == target_count
             && replaced.has_slots

@@ -169,7 +169,7 @@ impl MonitorFixture {
 
         let answer = self.lookup_answer();
         self.monitor.on_broker_answered(now);
-        // If this answer ends a cluster outage, the monitor has queued `DeductOutage`. Perform it before the monitor examines the answer, so
+        // If this answer ends a cluster outage, the monitor has queued `DeductOutage`. Perform it before the monitor reads the answer, so
         // that the outage's duration does not make the partitions look stalled.
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
