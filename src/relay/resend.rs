@@ -7,8 +7,8 @@
 //!    withholds its later resent events until the resender resumes it.
 //! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest event arrives last.
 //!
-//! The submodule `attempts` decides when the resender stops retrying a failing event. Up to `MAX_ISOLATED_FAILING_KEYS` failing keys count as
-//! problems of those keys, rather than as an outage.
+//! The submodule `attempts` decides when the resender stops retrying a failing event. Up to `MAX_ISOLATED_FAILING_KEYS` failing keys
+//! count as problems of those keys, rather than as an outage.
 
 mod attempts;
 
