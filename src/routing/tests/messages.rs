@@ -140,7 +140,7 @@ fn the_timestamp_comes_from_the_commit_a_column_or_the_broker() {
     // The commit time replaces a value that is NULL, infinite, or not after the Unix epoch.
     let column = "timestamp: {column: x}";
     for (time, expected) in [
-        (Some("2026-11-30 09:05:00.00025+00"), 1_796_029_500_000_250),
+        (Some("2026-11-30 09:05:01.00025+00"), 1_796_029_501_000_250),
         (None, commit),
         (Some("infinity"), commit),
         (Some("1969-07-20 20:17:40+00"), commit),
