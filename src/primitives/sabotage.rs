@@ -193,7 +193,7 @@ pub enum Fault {
     ForgetBrokers,
     /// Does not route parked events again after a configuration change, so they keep their old sink and ordering key.
     SkipReroute,
-    /// Scans Cassandra buckets again for rows that were written late, but does not send the rows that it finds.
+    /// Never starts a Cassandra sweep, so rows that were written late are not sent.
     #[cfg(feature = "cassandra")]
     SkipSweep,
 }
