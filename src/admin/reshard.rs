@@ -8,6 +8,7 @@
 //! Requesting another count cancels the pending shards. A set is identified by its shard count. In stored records, that count is
 //! the field `of`, as in "shard 1 of 4".
 
+/// Checks that the reshard can succeed, before anything is created.
 mod validate;
 
 use std::time::Duration;
@@ -79,6 +80,7 @@ pub async fn plan<'a>(
         obstacle: None,
     };
     if from != options.target_count {
+        // `validate` fails if the change is impossible, and otherwise returns the reason, if any, why the handover must wait.
         plan.obstacle = plan.validate().await?;
     }
     Ok(plan)
@@ -173,6 +175,7 @@ impl ReshardPlan<'_> {
         let options = InitOptions {
             url: url.clone(),
             timeout: *timeout,
+            // Report only changes and warnings.
             is_brief: true,
             ..InitOptions::default()
         };

@@ -1,7 +1,7 @@
 //! Follows the resends in a chaos walk, and checks that each key or table that they list as incomplete has a reason.
 //!
 //! Such a reason is a *disturbance*: something that the walk has done and that can keep a resend from completing a key.
-//! The *subject* of an entry is the table, key and destination that it names.
+//! An *entry* is one item in a relay's list of incomplete keys and tables. Its *subject* is the table, key and destination that it names.
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
 //! the walk's own list of the events that it has written.
@@ -67,7 +67,7 @@ fn parse_entry(stored: &Value) -> Result<Entry> {
 }
 
 impl Walk<'_> {
-    /// Waits until all resends have ended, and reads their records.
+    /// Waits until all resends have ended, and then reads and checks the records that the brokers have received.
     pub fn await_resends(&mut self) -> Result {
         let deadline = Instant::now() + 2 * self.options.timeout;
         while self.has_unfinished_resend()? {
@@ -123,7 +123,8 @@ impl Walk<'_> {
             return Ok(());
         }
         for relay in self.live_relays() {
-            // A relay stores the list as JSON in an extra row of its state table. It reuses the column `polled` for that, in either mode.
+            // A relay named `r0` stores the list as JSON in an extra row of the state table, under the name `r0/keys/state`. The JSON is in
+            // the column `polled`, whether the relay polls or streams.
             let sql =
                 format!("SELECT polled FROM pgoutbox.relay WHERE slot = 'r{relay}/keys/state'");
             let rows = self.sql.rows(&sql);
@@ -145,6 +146,7 @@ impl Walk<'_> {
                     "unjustified: r{relay} lists an incomplete entry without a reason: {entry:?}"
                 )
             })?;
+            // Count the entries in the run's statistics, under the category "walks".
             self.totals.add("walks", "incomplete entries checked", new_entries);
         }
         Ok(())
@@ -191,6 +193,7 @@ impl Walk<'_> {
             relay.incomplete.record_disturbance(Disturbance::TableChange);
         }
         relay.resend_setup = setup;
+        // The current disturbances count as lasting until the next call.
         relay.incomplete.sample(current, OffsetDateTime::now_utc());
     }
 

@@ -56,11 +56,14 @@ impl RelayView {
         self.reconcile(source);
     }
 
-    /// Pins all tables if a release with the older storage format ran last and did not stop cleanly. Its state then cannot show
-    /// whether the slot was recreated since. Call this only when taking the relay over, because the state of such a release looks the
-    /// same while it is still running.
+    /// Pins all tables if a pgoutbox release with the older storage format ran last and did not stop cleanly. The state that it left
+    /// cannot show whether the slot was recreated since, so rows may have been missed.
+    ///
+    /// Call this only when taking the relay over. While the older release is still running, its state looks just as it does after a crash.
     pub fn pin_after_unclean_legacy_stop(&mut self) {
-        // `current_state` is `None` if such a release wrote the state last.
+        // `current_state` is `None` if the older release wrote the state last. That release stores an upper limit for the slot's position,
+        // and a recreated slot is recognized by being beyond the limit. `may_hide_recreated_slot` is true if the limit is too far ahead
+        // for this test to work, as it is after a crash.
         if self.stored.current_state().is_none() && self.stored.row.may_hide_recreated_slot() {
             self.state.pin_all(Repair::Backfill, "an earlier release did not stop cleanly");
         }

@@ -120,7 +120,7 @@ impl Shared {
         merged
     }
 
-    /// Remembers the cluster of `client`, if it has received metadata. It does not wait.
+    /// Sets `cluster` from the metadata of `client`. If the client has no metadata yet, this does nothing instead of waiting.
     pub(super) fn identify_cluster(&self, client: &Client<impl ClientContext>) {
         // Fetch the ID only once, because the client library leaks its memory each time.
         if self.cluster.get().is_some() {

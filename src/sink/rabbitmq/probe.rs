@@ -44,8 +44,8 @@ pub(super) async fn probe(
     let error_context = &broker.error_context;
     let exchange = &envelope.exchange;
 
-    // The context also holds the sink's `create` settings, which are `None` if it may create nothing. A dry run would only
-    // list the missing exchanges and queues, but the message needs them to exist.
+    // Create the missing exchanges and queues. The sink's `create` settings are kept in `error_context`, and are `None` if the sink may
+    // create nothing. With `is_dry_run` set, `broker.create` would only list what is missing.
     let is_dry_run = false;
     if let Some(create_settings) = &error_context.create
         && let Err(failure) =

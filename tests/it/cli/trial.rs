@@ -1,9 +1,13 @@
 //! Tests that a trial (`run --url`) is safe on a production database: it updates no row of the application, consumes no
 //! other relay's events, and says how to remove what it leaves behind. This file holds what the submodules share.
 
+/// Runs every `pgoutbox run --url` command in the README.
 mod readme;
+/// Tests the read-only mode, in which a trial finds new rows with plain queries and stores nothing in the database.
 mod preview;
+/// Tests that a trial does not silently take events from another reader, whose slot name or status column it shares.
 mod ownership;
+/// Tests the `drop` command that a trial prints for removing the objects that it has created.
 mod leftovers;
 
 use crate::support::{Database, Relay, Server};

@@ -21,7 +21,8 @@ const WINDOW_EVENTS: usize = 200;
 /// The value of `parking.max_events`. During a catch-up, newly read events are parked behind the parked events of their key. This
 /// limit stops that early, so that most of the backlog stays in the WAL.
 const MAX_PARKED_EVENTS: usize = 1000;
-/// A number of events that exceeds the roughly 400 that `park_start_of_backlog` gets parked, by more than a window.
+/// A point in the backlog, counted in events, that the slot can reach only during the catch-up. The outage in `park_start_of_backlog`
+/// parks about the first 400 events, and this number is more than a window beyond those.
 const EVENTS_PAST_PARKED: usize = 900;
 const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
@@ -177,7 +178,7 @@ async fn a_failover_in_the_middle_of_a_catch_up_loses_nothing() {
     standby.promote().await;
     relay.kill();
     let _relay = Relay::start(&fixture.settings);
-    // This is `verify` with a given number of events, because the fixture's server can no longer be asked for it.
+    // `verify` would ask the killed primary how many events to expect, so this variant takes the number instead.
     fixture.verify_count(BACKLOG_EVENTS).await;
 }
 

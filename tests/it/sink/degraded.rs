@@ -55,6 +55,7 @@ async fn a_hanging_path_is_parked_with_few_attempts_and_shown_as_an_open_breaker
 
     server.respond_with(|_| 204);
     outbox.wait_settled_with_parked([]).await;
+    // These are the 300 reports and the one order.
     assert_eq!(server.read(0).len(), 301);
 }
 
@@ -152,6 +153,7 @@ async fn a_canceled_resend_says_so_if_it_cannot_complete_its_keys() {
     let mut relay = Relay::streaming(&outbox.settings).await;
     outbox.insert_many(0..40).await;
     outbox.wait_settled_with_parked([]).await;
+    // From now on every request fails, so the resend cannot finish the keys that it starts, even when it is canceled.
     server.respond_with(|_| 401);
     Relay::run_command_line(&outbox.settings, "pgoutbox resend --all --no-wait");
     relay.wait_for_log(&["cannot resend events"]).await;
@@ -223,6 +225,7 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     let topics = Topics::new(&kafka.brokers(), "leader");
     // The topic `order` has a partition on each broker, and `healthy` is only on the first, whose node ID is 1.
     topics.create_spread("order").await;
+    // The argument lists the replicas' node IDs for each partition.
     topics.create_on("healthy", &[&[1]]).await;
     let route = json!({"topic": topics.name("${aggregate_type}")});
     let outbox = SinkOutbox::create(json!({"kafka": {"brokers": kafka.brokers()}}), route).await;
@@ -231,7 +234,8 @@ async fn a_hanging_kafka_leader_does_not_stop_the_topics_of_another() {
     outbox.insert_many(0..100).await;
     outbox.wait_settled_with_parked([]).await;
 
-    // Freeze the second broker, whose index is 1. Its events must be parked, so that the healthy event 1000 gets through.
+    // Freeze the second broker, whose index is 1. Its events would fill the window of 200, so the relay must park them in order to
+    // reach the healthy event 1000.
     kafka.signal(1, "STOP");
     outbox.insert_many(100..1000).await;
     outbox.database.insert("healthy", "a", 1000).await;
@@ -252,6 +256,7 @@ async fn a_failing_event_does_not_stop_a_switch_to_polling() {
     let (server, outbox) = set_up_webhook(json!({})).await;
     server.respond_with(|it| if event_number_in(&it.body) == 0 { 500 } else { 204 });
     let database = &outbox.database;
+    // A polling relay uses the columns `seq` and `xid` to find the new rows.
     let columns = "ALTER TABLE outbox ADD IF NOT EXISTS seq bigserial, ADD IF NOT EXISTS xid xid8 DEFAULT pg_current_xact_id()";
     database.sql().run(columns).await;
 

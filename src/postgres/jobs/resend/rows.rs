@@ -6,6 +6,7 @@
 //! finished. The rows of a key are sorted by their *place*: the table's order column, or else their creation time.
 //! That is not the `Place` of an event in its source's stream.
 
+/// Counts the rows that a resend would send.
 mod count;
 
 use std::sync::Arc;
@@ -137,6 +138,8 @@ impl ResendTable {
         // A table that the job has begun to send must still have the columns that the filter uses. `started` holds a table's name and
         // the hash of the last key that may have been sent, which is `i64::MIN` if there is none yet.
         let has_begun_table = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
+        // `current_layout` returns `job.layout` only if that still describes the job's position. An earlier release of pgoutbox may have
+        // advanced the job without updating the layout.
         if has_begun_table
             && let Some(layout) = job.current_layout()
             && layout.database == database
@@ -214,6 +217,7 @@ impl ResendTable {
             has_time: time.is_some(),
             only,
             key,
+            // A row whose order is unknown has the place 0.
             place: place.map_or("0::bigint".to_owned(), |place| format!("coalesce({place}, 0)")),
             condition: filter_condition(&table, &are_events, filter, &parts, time.as_deref()),
             are_events,
@@ -247,6 +251,7 @@ impl ResendTable {
             // The cursor is within a key, whose remaining rows are wanted too.
             ResendCursor { key: last, place: reached, .. } => {
                 let rest = format!("{key} = {last} AND {place} > {reached}");
+                // Without `--only`, a key's later events are resent even if they do not match the filter.
                 let wanted = if self.only { condition } else { &self.are_events };
                 let rest = format!("{rest} AND ({wanted})");
                 format!("({condition}) AND {key} > {last} OR {rest}")

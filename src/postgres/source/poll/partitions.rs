@@ -13,8 +13,8 @@ impl Poller {
     /// Records which matching partitions are still attached, and so were read with their table. This must run after a
     /// round's last read, and before its progress is recorded.
     pub(super) async fn record_partitions(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // `matching_partitions` are the partitions whose names match a pattern. `members` lists their OIDs, and `roots` has the OID of
-        // each one's outbox table at the same index.
+        // Build two parallel lists of OIDs. `members` has each partition whose name matches a configured pattern, and `roots` has the
+        // outbox table to which that partition belonged when the catalog was read.
         let (roots, members): (Vec<u32>, Vec<u32>) = (self.catalog.tables.values())
             .flat_map(|table| table.matching_partitions.iter().map(|&member| (table.oid, member)))
             .unzip();

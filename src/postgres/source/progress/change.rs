@@ -3,7 +3,12 @@
 //! After a backfill, the slot may stream some of the same rows again. That part of the stream is the *overlap*. If the reader sends such a
 //! row a second time, it *rewinds* the row's key to an old event. Unless the slot also brings the key's later rows, the backfill must then
 //! be repeated. A table's `closed_gap` is the stored record of its latest backfill, and tracks that need as a [`GapStage`]. In ascending
-//! order, the stages are `Passed` (the overlap is over), `Overlapping`, `Rewound` and `MustRepeat`.
+//! order, the stages are:
+//!
+//! - `Passed`: the overlap is over.
+//! - `Overlapping`: the slot has repeated none of the backfill's rows yet.
+//! - `Rewound`: the slot has repeated a row, and will also send the later rows of its key.
+//! - `MustRepeat`: the slot has repeated a row, and may lack the later rows of its key.
 //!
 //! A *survey* measures the rows that a pinned table's backfill must read.
 
@@ -19,7 +24,7 @@ use crate::primitives::lsn::Lsn;
 #[derive(Debug)]
 pub struct StateChange {
     pub(super) config: Arc<TrackerConfig>,
-    /// A catalog that the state does not reflect yet.
+    /// The current descriptions of the outbox tables, if the stored state does not reflect them yet.
     pub(super) catalog: Option<Arc<Catalog>>,
     /// The results of the surveys of pinned tables, each with the table's OID.
     pub(super) pins: Vec<(u32, PinChange)>,
@@ -52,6 +57,7 @@ impl StateChange {
             });
         }
         if self.ends_overlap {
+            // This also pins each table whose backfill must be repeated.
             state.end_overlap();
         }
 

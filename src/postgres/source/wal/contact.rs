@@ -54,7 +54,8 @@ impl ServerContact {
         self.data = Some(SendTime { local: sent_at, server_micros: sent_micros });
     }
 
-    /// Returns `None` if the server never times the connection out, or if no query has run yet.
+    /// Returns the deadlines that follow from the latest contact on either connection. Returns `None` if the server never times the
+    /// replication connection out, or if no query has been answered yet.
     pub(super) fn deadlines(&self, wal_sender_timeout: Duration) -> Option<ContactDeadlines> {
         if wal_sender_timeout.is_zero() {
             return None;

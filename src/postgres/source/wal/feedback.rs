@@ -5,8 +5,8 @@
 //! answer to a keepalive, because the two sides would then answer each other forever.
 //!
 //! A walsender cannot reply while it works through spill files, and after a reconnect it would start that work again. The
-//! timeout therefore restarts whenever an SQL query shows that the walsender is busy. In case no query can show that, the
-//! timeout also doubles with each session that times out at the same position.
+//! timeout therefore restarts whenever an SQL query shows that the walsender is busy. Such a query is not always
+//! conclusive, so the timeout also doubles with each session that times out at the same position.
 
 use std::time::Duration;
 

@@ -9,6 +9,8 @@
 //! The [`Parker`] is the part of the core that holds, parks and retries events. A *queue* is the waiting events of one key in
 //! one sink. A *group* is the keys that wait for the same failure, which is its *cause*. A [`Refusal`] records an event's
 //! failed attempts, and a held event's `number` is its sequence number, by which `cx.acks` settles it.
+//! A [`RetryId`] identifies one attempt to send a key's waiting events. An operator's *request* asks, for example, to retry or skip
+//! parked events.
 
 use tracing::warn;
 
@@ -32,8 +34,8 @@ impl Parker {
         if !may_retry || !cx.shutdown.is_running() {
             return;
         }
-        // Delivered rows are normally deleted from the store once per tick. Do it now if an operator's request waits for
-        // that, or if many keys do, because a key cannot start its next page before then.
+        // Delivered rows are normally deleted from the store on the core's periodic tick. Delete them now if an operator's request or many
+        // keys are waiting for the deletion. A key cannot start its next page until its delivered rows are gone.
         if self.has_request() || self.queues.is_removal_urgent() {
             self.remove_delivered();
         }
@@ -66,8 +68,9 @@ impl Parker {
         barrier: Option<Position>,
     ) {
         let released = self.queues.on_removed(deleted_rows);
-        // A failover that undid the removal would send the old events again, after the newer ones. The released events, or
-        // else all future ones, may therefore be confirmed only once the removal is durable, so that they are repeated too.
+        // A failover that undid the removal would make the relay send the removed events again, after the newer events of their keys.
+        // The newer events must then be repeated too, so they stay unconfirmed until the removal is durable. The barrier applies from the
+        // first released event on, or from the next event that the source sends if none was released.
         if let Some(barrier) = barrier {
             match released.iter().map(|(_, event)| event.number).min() {
                 Some(first) => cx.acks.add_barrier(first, barrier),
@@ -102,8 +105,8 @@ impl Parker {
                         Unsettled::new(event, place, origin, reservation).with_refusal(rejection);
                     let queue = event.queue();
                     let Some(cause) = self.predecessor_cause(queue, &event) else {
-                        // Hold the event if its key has been blocked again, and otherwise send it. A failing destination is no
-                        // reason to hold it, because retries are how the relay learns of a recovery.
+                        // `group_of` is `Some` if the event's key has been blocked again, and the event is then held. Otherwise it is sent,
+                        // even to a failing destination, because retries are how the relay learns of a recovery.
                         return self.hold_or_send(cx, event, self.queues.group_of(queue));
                     };
                     // An event in another queue must go first. This one has not failed itself, so it waits with that queue's cause.
@@ -120,7 +123,8 @@ impl Parker {
                 }
                 Routed::Undeliverable(event) => {
                     self.queues.on_recalled(origin, place);
-                    // A held event can have a copy in the store, for operators to list. That copy lacks the new error.
+                    // A held event can have a copy in the store, for operators to list. Mark the copy as outdated, because it lacks the
+                    // new routing error.
                     self.queues.invalidate_stored_copy(number);
                     let held = convert::row_to_held_event(
                         cx,
@@ -153,7 +157,7 @@ impl Parker {
     ) {
         let ParkedEvent { place, event, transaction, refusal: rejection, id, .. } = stored;
         let origin = Origin::Stored { retry };
-        // The event must stay stored if an earlier event of the same page could not be routed.
+        // The event stays stored if its key has abandoned this retry, as happens when an earlier event of the page cannot be routed.
         if self.queues.must_recall(queue, origin, place) {
             return self.queues.on_recalled(origin, place);
         }

@@ -79,8 +79,8 @@ impl TopicMonitor {
             return;
         }
 
-        // `has_problem` covers a partition that is overdue or unavailable, and a recent event that was too large.
-        // `blocks` has the topics that are reported to the relay as blocked. The key `None` would mean the whole sink.
+        // `has_problem` covers a partition that is unavailable or whose acknowledgement is overdue, and a recent event that was too large.
+        // `blocks` has what is reported to the relay as blocked: `Some(name)` for a topic, and `None` for the whole sink.
         let is_healthy = topic.state.tracker.gate == Gate::Open
             && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));
@@ -118,9 +118,9 @@ impl TopicMonitor {
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
-        // If an event for this topic still waits in the relay, the relay must offer it to the sink, because only that ends the retirement.
-        // It does so unprompted for lanes that were accepting events, which all lanes of a healthy (now `Stale`) topic were. The lanes of any
-        // other topic must be announced.
+        // If an event for this topic still waits in the relay, the relay must offer it to the sink, because only an event ends the
+        // retirement. The relay offers events by itself in lanes that were accepting them. That covers all lanes of a healthy topic, whose
+        // gate is now `Stale`. The lanes of any other topic must be announced.
         let were_all_lanes_open = gate == Gate::Stale;
         let mut reports = if were_all_lanes_open { Vec::new() } else { topic.lane_announcements() };
         // The sink may just have declined an event because the topic is no longer open. `Report::Room` makes the relay offer it again.

@@ -19,6 +19,7 @@ pub(crate) type Topic = Arc<str>;
 const FIRST_BROKER: usize = 0;
 const SECOND_BROKER: usize = 1;
 
+/// A test's Kafka cluster. If neither `dedicated` nor `pooled` is set, it is the shared development broker.
 pub(crate) struct Broker {
     /// The bootstrap servers, separated by commas.
     address: String,

@@ -189,7 +189,8 @@ fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     assert!(monitor.needs_new_producers(few_active_topics));
 }
 
-/// A retired topic may adopt a new partition count. A key's repeated events could then follow its newer ones in its new partition.
+/// A retired topic may adopt a new partition count, which moves a key's next event to another partition. A restart would then redeliver
+/// the key's older, unconfirmed events to that partition, behind the newer event.
 #[test]
 fn a_topic_is_not_retired_while_a_restart_could_repeat_its_events() {
     let mut fixture = MonitorFixture::with_open_partitions(2);

@@ -7,6 +7,9 @@
 //! The job's *layout* stores the table and routes that the cursor refers to. `progress.started` has the table name and
 //! hash of the last key that may have been sent. The layout is *lagging* if an older version of pgoutbox wrote `started`, in which
 //! case further keys may have been sent.
+//!
+//! A [`JobRange`] holds the job and its position. Its `tables` are those that remain, starting with the current one. Its `last_begun_key`
+//! is the hash of that table's last key of which an event may have been sent. `encode_last_key` converts this to the stored number.
 
 use super::super::cursor::{JobCursor, encode_last_key};
 use super::super::interface::SelectedTable;
@@ -74,8 +77,10 @@ impl JobRange {
 
     /// Completes the current table, which has no further keys, and starts the next one.
     pub fn finish_table(&mut self, incomplete_list: &mut IncompleteList) {
-        // If the table was recorded as incomplete, resending all of its rows has resolved that.
+        // If the whole table was recorded as incomplete, a job that has resent all of its rows has resolved that. Entries with another
+        // slot belong to other shards, and stay.
         incomplete_list.remove(|entry| self.repairs_table(entry) && entry.slot == self.slot);
+        // This sabotage records the table as incomplete, although the job has finished it.
         if sabotage::active(Fault::InventIncomplete) {
             self.record_incomplete_table(IncompleteCause::Canceled, incomplete_list);
         }
@@ -123,6 +128,7 @@ impl JobRange {
             *started_table = table.name.sql();
         }
         match &mut self.layout.table {
+            // The layout keeps the table's old name, because the job's filter may use that name.
             Some(stored) => stored.oid = table.oid,
             None => self.layout.table = Some(table),
         }
@@ -131,6 +137,8 @@ impl JobRange {
     /// Moves the cursor to the start of the first remaining table, if there is one.
     fn start_table(&mut self) {
         let previous = self.layout.table.take();
+        // Forget what the layout knows about the previous table: its routes, its rejected rows, the last key that began under former
+        // routes (`rerouted`), the unfinished key at the cursor (`key`), and that key's unacknowledged events (`missing`).
         self.layout.routes.clear();
         self.layout.rejected.clear();
         self.layout.rerouted = None;
