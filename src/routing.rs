@@ -3,6 +3,9 @@
 //! The core and the commands use this folder through the [`Router`]. The first matching route of the configuration wins.
 //! The message is built from the row and its transaction, and never from a clock, so that duplicates are identical.
 //!
+//! Routing an event returns [`Routed`]: the event has a message, is dropped, or is [`Undeliverable`]. A command that searches the broker
+//! for an event only *locates* it, which returns [`Located`]: its [`MessageLocation`] has just the parts needed to find the message.
+//!
 //! Before its first use, a route is *bound* to a shape, which resolves the column names in the route to indexes.
 //!
 //! ```text
@@ -19,6 +22,7 @@
 //!
 //! - `router` is the entry point. `routes` finds the first route that matches a row, and `route` implements one route.
 //! - `event` defines the result, a [`RoutedEvent`], and `error` the reasons why an event cannot be routed.
+//!   [`UNMATCHED_CODE`] is the error code for an event without a route, and [`SCHEMA_CODES`] are those that a new schema may resolve.
 //! - `ordering` extracts an event's ordering key from its row, and hashes it.
 //!
 //! These read values from a row:

@@ -59,7 +59,7 @@ pub(super) enum Evidence {
     UncertainCluster,
     /// Its receipt leads to a record that proves nothing, such as a resent copy or one without an ID header.
     Inconclusive,
-    /// Its receipt accounts for its absence, and the report has counted it.
+    /// Its receipt explains why it is not in the topic. The report has already counted the event, so it gets no verdict.
     Explained,
 }
 
@@ -332,6 +332,7 @@ impl ComparedEvents {
         }
     }
 
+    /// Removes the events whose receipts explain their absence. The report has already counted them, so they need no verdict.
     pub(super) fn remove_explained(&mut self) {
         self.events.retain(|event| event.evidence != Evidence::Explained);
     }
@@ -387,6 +388,7 @@ fn judge_key(
         // The order is repaired if the newer event is repeated afterwards, as by `pgoutbox resend`: a consumer that
         // applies the records in order then ends with the newest state.
         let is_unrepaired = overtaken_by.is_some_and(|newer| newer.last_offset < event.last_offset);
+        // A resend sends old events late on purpose, so its records are not out of order. The check for a stale key covers them below.
         let is_out_of_order = has_ordering_key && is_unrepaired && !event.is_first_record_resent;
         on_verdict(event, if is_out_of_order { Verdict::OutOfOrder } else { Verdict::Found });
         if !event.is_first_record_resent

@@ -134,6 +134,7 @@ pub async fn check_replication_settings(
         ));
     }
 
+    // Only a configured slot outlives the relay. Without one, the slot is temporary, and these two settings do not matter.
     if let Some(name) = &config.source.slot {
         let timeout: &str = row.get(5);
         if timeout != "0" {
@@ -146,6 +147,7 @@ pub async fn check_replication_settings(
         }
         let retains_unlimited_wal: bool = row.get(4);
         if retains_unlimited_wal {
+            // Report that WAL would grow until the disk is full while the slot is inactive.
             findings.push(Danger::unlimited_wal(name).into());
         }
     }

@@ -102,6 +102,7 @@ pub async fn change_publication(
 ) -> Result<(), Failure> {
     // Open a transaction that runs `sql` with the SQL session's own timeouts.
     session.begin(error_context, Limits::INHERITED, sql).await?;
+    // The open transaction already sees the changed publication, so this lists the tables that would have the problem after a commit.
     let affected = preflight::coverage(session, config).await?.without_replica_identity;
     // Returning early leaves the transaction uncommitted, so the change never takes effect.
     if let Some(table) = affected.iter().find(|it| !already_affected.contains(it)) {

@@ -26,7 +26,8 @@ impl StoredState {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
         }
-        // With `receipts: off`, the newest receipts are those of an earlier deployment.
+        // The receipts reveal the deployment only if they are readable, and the relay still writes them. With `receipts: off`, even the
+        // newest ones would be those of an earlier deployment.
         let writes_receipts =
             self.current_state().is_some_and(|state| state.registry.receipts.is_some());
         let access = ReceiptAccess::read(session, /* role */ None).await?;
@@ -106,7 +107,8 @@ pub async fn replaces_printing_trial(
 ) -> Result<bool, Failure> {
     // The positions of a state that was restored from a dump mean nothing in this database.
     let is_from_dump = !stored.is_trusted;
-    // After a downgrade, an earlier release runs without updating the state of the current format.
+    // `current_state` is `None` if an earlier release has run since the state was written. Such a release does not update this state, so
+    // the deployment recorded in it may be out of date.
     let is_outdated_by_rollback = stored.current_state().is_none();
     if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
         return Ok(false);
@@ -150,6 +152,7 @@ pub async fn claim_from_printing_trial(
             state.remove_table(oid);
         }
     }
+    // This raises the epoch.
     transaction.take_ownership(&mut state, &catalog).await?;
     transaction.commit(&state).await
 }
@@ -161,6 +164,7 @@ pub async fn rows_passed_by_trial(
     source: &PostgresConfig,
     RelayView { state, catalog, .. }: &RelayView,
 ) -> Option<SkipNotice> {
+    // The trial has passed the rows that its state counts as processed. Describe those of each table by their SQL condition.
     let tables = catalog.tables.values();
     let rows: Vec<_> =
         tables.map(|it| SkippedRows::existing(it, state.processed_sql(it).as_str())).collect();

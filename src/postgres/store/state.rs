@@ -12,6 +12,18 @@
 //!
 //! A backfill's *target* is the measured range of rows that it reads, and a *cursor* says how far a backfill or round has come.
 //! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*.
+//! The state's [`Source`] says whether the relay currently streams from its slot (`Slot`) or reads the tables directly (`Tables`).
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `checkpoint`, `registry` | Define the two parts of [`State`] |
+//! | `action` | Derives whether the next session streams, drains the slot, backfills or polls |
+//! | `observe` | Reconciles the state with the configuration, catalog and slot, and pins the tables that may have missed rows |
+//! | `repeat` | Remembers a completed backfill as a [`ClosedGap`], and repeats it if its overlap may leave a key on an old event |
+//! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
+//! | `partitions` | Preserves the progress of a polled partition that is detached from its table |
+//! | `horizon`, `exemption` | Record which rows need no receipt |
+//! | `deployment` | Records whether the relay is configured or a trial, and which sinks it has |
 
 mod checkpoint;
 mod deployment;
@@ -92,8 +104,10 @@ impl State {
         });
     }
 
-    /// Returns which rows of a table are processed. The shared progress does not apply to a pinned table, nor to one that is
-    /// polled by its status column (`mark`), because such polling reads only unmarked rows, not all that a snapshot sees.
+    /// Returns which rows of a table are processed.
+    ///
+    /// The shared progress does not apply to a pinned table, nor to one that is polled by its status column (`mark`). That progress claims
+    /// that every row visible in a snapshot was read, whereas polling by a status column reads only the unmarked rows.
     pub fn progress(&self, oid: u32) -> Progress {
         match self.entry(oid) {
             None => Progress::default(),
@@ -104,8 +118,8 @@ impl State {
 
     /// Pins a table at its current progress. A backfill under way would not include the newly missed rows, so it starts over.
     ///
-    /// If the table is already pinned, the more thorough of the two repairs applies. The first reason is kept, unless it was a
-    /// rename, which is the only reason that does not imply missed rows.
+    /// If the table is already pinned, it gets the stronger of the two repairs, in the order `Poll < Backfill < Requested`. The first
+    /// reason is kept, unless it was a rename. A rename alone loses no rows, so keeping that reason would hide the new gap.
     pub fn pin(&mut self, oid: u32, repair: Repair, reason: &str) {
         if sabotage::active(Fault::NeverPin) {
             return;
@@ -142,6 +156,7 @@ impl State {
 
     /// Records why a pinned table cannot be read.
     pub fn set_read_error(&mut self, oid: u32, failure: &Failure) {
+        // If the read failed on a missing column, add a fix that quotes the table's stored SQL conditions, which may use that column.
         let failure = self.with_undefined_column_fix(oid, failure.clone());
         let fix = failure.known_fix().map_or_else(
             || format!("the relay retries; if this persists, run `{CHECK}`"),
@@ -207,7 +222,8 @@ impl State {
     /// Switches to a new slot. Rows committed before its `position` must come from the tables.
     pub fn attach_slot(&mut self, position: Lsn) {
         self.pin_all(Repair::Requested, "it may have rows that predate the slot");
-        // If the previous slot ended within an overlap, keys may be left on an old event, so that backfill must be repeated.
+        // If the previous slot ended within an overlap, it may have repeated a key's older events without the newer ones. This schedules
+        // the affected backfills to run again.
         self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
         // Parked events are ordered by position, and the backfill gives its events the new position minus 1. They must follow the
@@ -215,6 +231,7 @@ impl State {
         checkpoint.position = position.max(checkpoint.position.plus(2));
         checkpoint.source = Source::Slot;
         checkpoint.round = None;
+        // This flag schedules the relay's slot for dropping, which must not happen to the new slot.
         checkpoint.discards_slot = false;
     }
 
@@ -222,14 +239,17 @@ impl State {
     pub fn detach_slot(&mut self) {
         let checkpoint = &mut self.checkpoint;
         checkpoint.source = Source::Tables;
+        // These flags say that the slot with the relay's name is still its own, and must be dropped rather than read again.
         checkpoint.owns_slot = true;
         checkpoint.discards_slot = true;
+        // The slot will repeat no more rows. This forgets the completed backfills, and pins the tables whose backfill must run again.
         self.end_overlap();
     }
 
     /// Detaches a slot that could not be read to its end, and pins all tables, because they may have rows that it never sent.
     pub fn abandon_slot(&mut self, reason: &str) {
         self.pin_all(Repair::Requested, reason);
+        // As in `attach_slot`, schedule a backfill to run again if the slot has repeated only part of its rows.
         self.interrupt_overlap();
         self.detach_slot();
     }

@@ -53,18 +53,19 @@ impl Attempts {
             // events are stuck for a reason of their own.
             destination_works
         } else if failure.scope() != FailureScope::Unknown {
-            // The scope says what is at fault. A fault of the event itself is a final rejection, and is not recorded here. So any
-            // known scope is the whole destination or sink.
+            // A failure's scope says whether the event, its destination or its sink is at fault. An event that is itself at fault is not
+            // retried, so it never gets here. A known scope therefore means that the whole destination or sink is failing.
             false
         } else if failure.retry_after().is_some() {
             // `Retry-After` usually means a rate limit, which is no fault of the key. But it can also come with a server error
-            // that only this key causes, and retrying that forever would stall the other keys. So the key is blamed if few keys
-            // fail, others do not, and either the destination works or the failure looks like a server error. `is_in_doubt`
-            // detects the latter, because a server error leaves it unknown whether the event was processed.
+            // that only this key causes, and retrying that forever would stall the other keys. So the key is blamed if only a few
+            // of the keys fail, and either the destination works or the failure is *in doubt*. That means that the receiver may have
+            // processed the event, which is true after a server error but not after a rate limit.
             few_keys_fail
                 && failing_keys < total_keys
                 && (destination_works || failure.is_in_doubt())
         } else {
+            // The failure gives no hint of its cause. Assume an outage only if many keys fail and the destination is not known to work.
             few_keys_fail || destination_works
         };
 

@@ -28,7 +28,8 @@ use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::Failure;
 
-// `pgoutbox check` uses these to word its fixes, and to parse a numeric entry of a topic's settings.
+// These are exported for `pgoutbox check`. `ErrorContext` has the bootstrap servers and the principal that its fixes name, and the
+// function `number` parses a numeric entry of a topic's settings.
 pub use super::error::ErrorContext;
 pub use super::settings::number;
 

@@ -18,8 +18,9 @@
 //!   the configuration or adds it again. `Tenant` does not exist at first.
 //! - `Write(table, key, kind)` commits a row. `Insert(connection, table, key, kind)` leaves its transaction open, and
 //!   `Bulk(connection)` makes that transaction so large that it is streamed before its commit.
-//! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`.
-//! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
+//! - `Delete(n)` deletes the nth row from the end, where 0 is the newest, and `Rewrite` gives all rows a new `xmin`.
+//! - `Check` runs a round of the guard's queries, and `Query(Complete)` runs a single one to its end.
+//! - `Survey` advances the surveys by a step.
 //! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
 //! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
 //! - `Publish` adds a table to the publication, and creates `Tenant` first. `Unrelated` commits outside the outbox tables.
@@ -209,7 +210,8 @@ fn a_repeated_event_is_followed_by_the_rest_of_its_key() {
     assert_caught(Fault::SuppressPerEvent, LastRecord, &[&GAP, &[WRITE_ORDERS, Delete(1)]]);
 }
 
-/// The rewrite makes the row without an `xid` look unprocessed. The sabotage backfills it without the later row of its key.
+/// A row with a NULL `xid` is judged by its `xmin`, so the rewrite makes it look unprocessed again. The sabotage backfills that row
+/// without the later, processed row of its key, so the key ends on the old event.
 #[test]
 fn a_backfill_repeats_a_rewritten_row_with_the_rest_of_its_key() {
     let processed = [Write(Orders, 0, WithoutXid), WRITE_ORDERS, Run, Wait(600_000), Run];
@@ -300,8 +302,8 @@ fn the_statistics_are_read_before_the_snapshot() {
     );
 }
 
-/// The progress is stored with the time at which there were last any events. The sabotage loses that time when a newer snapshot
-/// replaces one that is not stored yet.
+/// The relay stores its progress as a database snapshot, together with the time at which it last saw events. A newer snapshot can replace
+/// one that is not stored yet, and must then take over that time. The sabotage drops the time instead.
 #[test]
 fn a_snapshot_keeps_the_event_time_of_the_one_that_it_replaces() {
     let history =
@@ -346,8 +348,8 @@ fn a_streamed_transaction_with_rows_is_read_again() {
     );
 }
 
-/// After DDL, protocol 2 can omit a table's rows from an open transaction. Both sabotages miss the DDL, and so take the transaction
-/// for one without outbox rows.
+/// After DDL, protocol 2 can omit a table's rows from an open transaction. The first sabotage ignores the catalog change, and the
+/// second does not check the catalog after the commit. Both thus discard the transaction as if it had no outbox rows.
 #[test]
 fn a_streamed_transaction_that_overlaps_ddl_is_read_again() {
     let history = [Run, Bulk(0), Rewrite(Orders), Insert(0, Orders, 0, Event), Commit(0), Read(50)];

@@ -28,6 +28,7 @@ impl Audit {
 
     /// Gives access to the stored results of the relay's audit: the list of unaccounted rows, and the progress.
     pub async fn findings(&mut self) -> Result<AuditStore<'_>, Failure> {
+        // The results are stored under `set_name`, the configured slot name, which all shards of a set share.
         let relay = self.source.sharding.set_name.as_deref().unwrap_or_default();
         Ok(AuditStore { session: self.session.get().await?, relay })
     }
@@ -42,13 +43,14 @@ impl Audit {
         let mut all_accounted = listed.is_empty();
 
         for expected in scope.catalog.tables.values().filter_map(|it| scope.expectation(it)) {
-            // If no row of the table needs a receipt, there is nothing to compare.
+            // If no row of the table needs a receipt, there is nothing to compare. `omission_reason` tells the user why.
             if expected.receipts_needed_since.is_none() {
                 omitted.extend(omission_reason(&expected.state, &expected.table));
                 continue;
             }
-            // A creation time without a time zone can be hours ahead of the real time. Rows from the first hours after the receipt horizon
-            // may then really precede it, and are not audited. This adds a message while that applies to even the newest rows.
+            // A creation time without a time zone can be hours ahead of the real time. Rows dated in the first hours after the receipt
+            // horizon may then really precede it, and are not audited. Until those hours have passed, `postponement_reason` returns a
+            // message that says so.
             omitted.extend(postponement_reason(&expected.state, &expected.table));
             match self.compare(expected, &listed).await {
                 Ok(comparison) => {
@@ -66,8 +68,8 @@ impl Audit {
             }
         }
 
-        // Every row committed before `processed_until` is processed, and so was compared above. If nothing was found, that time is stored
-        // as the point up to which all rows are accounted for.
+        // Every row committed before `processed_until` is processed, and so was compared above. If none of them is unaccounted, store that
+        // time as the point up to which all rows are accounted for, unless a later one is already stored.
         if all_accounted
             && let Some(until) = scope.processed_until()
             && scope.stored_progress.accounted_until.is_none_or(|stored| until > stored)

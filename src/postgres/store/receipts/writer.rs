@@ -33,10 +33,11 @@ const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 /// The time between two attempts to write while receipts are being discarded.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// How many removals from `pgoutbox.parked` must store an exemption after receipts were discarded.
+/// After receipts were discarded, this many of the following removals exempt their events from the audit. A *removal* is a store job
+/// that deletes a batch of delivered events from `pgoutbox.parked`.
 ///
-/// When a parked event is delivered, its receipt is written first, and a later job removes its row. One removal may already have
-/// been queued without this event, so the event is in either the first or the second removal after its receipt.
+/// A delivered event's receipt is written before its removal. Another removal, without this event, may already be queued at that time.
+/// So an event whose receipt was discarded is deleted by either the first or the second removal that follows.
 const AFFECTED_REMOVALS: u8 = 2;
 
 /// When writes began to fail, on the wall clock and the monotonic clock, or `None` if the last one succeeded. It outlives
@@ -54,7 +55,7 @@ pub struct ReceiptWriter {
     failing_since: FailingSince,
     /// When to attempt the next write. It is `Some` only while receipts are being discarded.
     probe_at: Option<Instant>,
-    /// The latest loss, and how many more removals of parked events it can concern.
+    /// The latest loss, and how many of its [`AFFECTED_REMOVALS`] are still to come.
     recent_loss: Option<(ReceiptLoss, u8)>,
 }
 
@@ -97,8 +98,8 @@ impl ReceiptWriter {
         Some(loss)
     }
 
-    /// Stores receipts for the skipped events at `places`. The audit would accept their rows in `pgoutbox.parked` instead, but an
-    /// operator may delete those. `disposition` is the outcome that the receipts record.
+    /// Stores receipts with the outcome `disposition` for the skipped events at `places`. A skipped event stays in `pgoutbox.parked`, which
+    /// also satisfies the audit, but it still needs a receipt because an operator may delete it from that table.
     pub async fn write_skipped(
         &mut self,
         session: &mut RenewedSession,
@@ -189,6 +190,7 @@ impl ReceiptWriter {
 
         // This is the server's current transaction ID and time, which keeps the exemption from covering later rows.
         let horizon = current_receipt_horizon(session).await?;
+        // Apply the change to the relay's stored state now, rather than leaving it to the next regular write.
         amend_state(session, &self.holder.slot, self.holder.epoch, |state| {
             for (name, times) in &times_by_table {
                 // If the table was renamed, its name no longer identifies it, and every table is a candidate.

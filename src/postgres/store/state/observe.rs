@@ -46,7 +46,8 @@ impl State {
     /// Registers new tables, removes dropped ones, and pins those that have changed or that this configuration does not read.
     pub fn reconcile(&mut self, source: &PostgresConfig, catalog: &Catalog) {
         self.remember_configured_tables(source);
-        // Retiring remembers a dropped table, so that its receipts are not accepted for the rows of another.
+        // `retire_table` remembers the OID and name of a dropped table. The audit accepts the receipts of an unknown table for any table,
+        // to allow for a rename and a restore, and must not do so with those of a dropped one.
         for oid in &catalog.dropped {
             self.retire_table(*oid);
         }
@@ -57,7 +58,8 @@ impl State {
         }
         registry.publication.clone_from(&source.publication);
 
-        // A detached partition inherits from its former parent, so this must happen before the entries of dropped tables are removed.
+        // A detached partition that is now an outbox table takes over its former parent's progress. That parent may have been dropped,
+        // so this must happen before the entries of dropped tables are removed.
         for table in catalog.tables.values() {
             if self.entry(table.oid).is_none()
                 && let Some(entry) = self.entry_for_detached_partition(table)
@@ -99,8 +101,10 @@ impl State {
         };
         let has_same_shard_key = key.as_ref().map(|it| (&it.column, &it.function))
             == root.valid_shard_key().map(|it| (&it.column, &it.function));
-        // The member keeps its own entry in two cases. With another shard key, its progress concerns other rows than this shard has
-        // in the root. And if a stored name or pattern matches it, an instance with another configuration may still read it directly.
+        // The member keeps its own entry in two cases:
+        //
+        // - Its shard key differs from the root's. This shard has then processed a different subset of its rows than it must now send.
+        // - It matches a table name or pattern in the stored state, so an instance with another configuration may still read it directly.
         if !has_same_shard_key || self.registry.matches(&member.name) {
             return;
         }
@@ -122,6 +126,7 @@ impl State {
         });
 
         // The later receipt horizon applies to the merged table. If either table has none, the result has none.
+        // `bind_receipt_horizon` stores the root's columns and row filter with the horizon, so that a change of either invalidates it.
         let horizons =
             self.receipt_horizon(member.oid, root).zip(self.receipt_horizon(root.oid, root));
         self.edit_entry(root.oid, |entry| {
@@ -163,6 +168,7 @@ impl State {
 
         let was_always_covered =
             table.fingerprint.is_some() && entry.fingerprint == table.fingerprint;
+        // A *cursor* is the order column's value up to which an unfinished backfill or pass of polling has read.
         let may_have_cursor = entry.pin.is_some() || self.checkpoint.source == Source::Tables;
         let is_polled_by_xid = self.checkpoint.source == Source::Tables && entry.mark.is_none();
         if is_polled_by_xid && entry.xid_column.is_some_and(|it| it != table.xid_attnum()) {
@@ -227,6 +233,7 @@ impl State {
             && slot::lacks_receipts(confirmed)
             && !sabotage::active(Fault::IgnoreReceiptTag)
         {
+            // The tag does not say whose receipts were discarded, so exempt every row that the stored state still counts as unprocessed.
             self.exempt_unprocessed(ReceiptLoss::at(LossCause::WriteFailure, now));
         }
         self.checkpoint.position = self.checkpoint.position.max(slot::untagged(confirmed));
@@ -260,7 +267,8 @@ impl State {
         (is_listed(source, name) && has_gap && table.order_column.is_some()).then_some(name)
     }
 
-    /// Whether stored progress can be used as it is. `is_original` says that it was written in this database, not restored.
+    /// Whether stored progress can be used as it is. `is_original` says that it was written in this database, and not restored from a dump,
+    /// whose transaction IDs may be another cluster's. The sabotage `TrustCopies` accepts restored progress too.
     pub fn is_trusted(is_original: bool) -> bool {
         is_original || sabotage::active(Fault::TrustCopies)
     }

@@ -29,9 +29,9 @@ pub fn backoff(attempts: u16, jitter: &mut impl Rng) -> Duration {
     BACKOFF.jittered_delay_with(u32::from(attempts) - 1, jitter)
 }
 
-/// Whether the event should leave its lane and go to parking. Two kinds of failure are persistent at once. `Rejected` means
-/// that the broker works but refuses the event, so a quick retry would not help. With `TimedOut`, the one attempt has
-/// already taken seconds.
+/// Whether the event should leave its lane and go to parking. That happens after [`MAX_ATTEMPTS`], or at once for two kinds of failure.
+/// `Rejected` means that the broker works but refuses the event, so a quick retry would not help. With `TimedOut`, a single attempt
+/// takes seconds, so retries would block the lane for too long.
 pub fn is_persistent(failure: &Failure, attempts: u16) -> bool {
     matches!(failure.kind(), FailureKind::Rejected | FailureKind::TimedOut)
         || attempts >= MAX_ATTEMPTS

@@ -143,6 +143,7 @@ fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
         let mut partition = PartitionFixture::after_first_event(NOW);
         partition.submit(&[NOW; 2]);
         assert_eq!(partition.report(1, offset), NoOffset);
+        // Event 2 is reported with the real offset 1, but event 1 before it is not known to be delivered.
         assert_eq!(partition.report(2, 1), BehindUndelivered);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
-//! Filler rows belong to another aggregate, and only slow down a *throttled* relay, which sends 20 events per second.
+//! Filler rows have the payload `{}` and another aggregate. They only slow down a *throttled* relay, which sends 20 events per second.
 //! Removing the outbox from the publication and adding it again causes a gap, and thus a backfill.
 //! Conditions on the stored state read two JSON values: `checkpoint` holds the progress and the read cursors, and
 //! `registry` holds one entry per table, which has a `pin` until the table's gap is backfilled.
@@ -21,7 +21,11 @@ use super::fixture::{
 };
 use crate::support::{Relay, Sql, wait_until};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. The sabotages are:
+//
+// - `skip_first_wait` and `skip_second_wait` omit the wait for open writers before or after the range is measured.
+// - `unbounded_backfill` reads beyond the end of the range.
+// - `discard_overlap` discards all that the slot streams from the backfilled period, even the events that the backfill did not send.
 scenarios!(
     a_writer_from_within_the_gap_is_awaited unless "skip_first_wait",
     a_writer_within_the_range_is_awaited unless "skip_second_wait",
@@ -75,7 +79,8 @@ async fn a_writer_from_within_the_gap_is_awaited(fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-/// A second writer begins during the backfill's first wait, so only the second wait covers its rows.
+/// A second writer begins during the backfill's first wait, so only the second wait covers its rows. The transaction `earlier` prolongs
+/// the first wait: it holds the same lock as an `INSERT`, and so counts as an open writer.
 async fn a_writer_within_the_range_is_awaited(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
     fixture.run_sql(&[UNPUBLISH_OUTBOX, PUBLISH_OUTBOX].join(";")).await;

@@ -30,6 +30,7 @@ scenarios!(
     recover_reports_what_it_marks,
 );
 
+/// Events 1 and 2 are written while the outbox is not in the publication, so the slot that `init` adopts will not deliver them.
 async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioResult {
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
     fixture.run_sql("SELECT pg_create_logical_replication_slot('$name', 'pgoutput')").await;
@@ -71,7 +72,8 @@ async fn run_with_init_skips_or_sends_the_first_rows(mut fixture: Fixture) -> Sc
     fixture.insert_event(1).await;
     fixture.set_source_option("url", fixture.database.admin_url());
 
-    // With `--existing send`, a relay delivers the existing row.
+    // With `--existing send`, a relay delivers the existing row. This relay has its own slot and publication, so it does not affect the
+    // one below.
     let mut relay = Relay::start_with(
         &fixture.second_relay_settings(),
         &["--init", "--existing", "send"],
@@ -111,6 +113,7 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
     );
     let (_, output) = fixture.try_admin_command(&fixture.settings, &["init"]);
     let relay = fixture.start_relay().await;
+    // The relay marks the skipped event 3 too, so the suggested command cannot rely on the status column to find it.
     fixture.wait_for_sql("SELECT bool_and(processed_at IS NOT NULL) FROM added").await;
 
     // `recover` rejects a table that is not configured, and a condition with a misspelled column.
@@ -124,6 +127,7 @@ async fn the_printed_command_omits_other_tables_and_processed_rows(
     expect_first_deliveries(&relay, &[3]).await
 }
 
+/// `init` has already skipped event 1, so `recover --skip` reports only event 2, and its suggested command sends only that event.
 async fn recover_reports_what_it_skips(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
     fixture.admin_command(&["init"]);
@@ -133,6 +137,7 @@ async fn recover_reports_what_it_skips(fixture: Fixture) -> ScenarioResult {
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
 }
 
+/// The relay marks a skipped row as if it had been sent. The suggested command must still send it afterwards.
 async fn recover_reports_what_it_marks(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.admin_command(&["init"]);

@@ -18,9 +18,12 @@ pub const MAX_BATCH_KEYS: usize = 5000;
 /// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`,
 /// must be the next call.
 ///
-/// A step with `xids` waits before its query until those transactions are visible. A step with `awaits_backlog` waits
-/// after its query until the relay has delivered the table's current rows. A wait that takes too long fails the step.
-/// `oid` identifies the outbox table.
+/// `oid` identifies the outbox table. Two other fields make a step wait, and the step fails if that takes too long:
+///
+/// - `xids` are the transactions of live events. The slot can stream a commit before other SQL sessions see it, so the step delays its
+///   query until these transactions are visible.
+/// - With `awaits_backlog`, the step waits after its query until the relay has delivered the table's current rows. This keeps the
+///   resend from overtaking rows that still await their first delivery.
 #[derive(Debug)]
 pub enum ResendStep {
     /// Read the stored job and the incomplete keys, and call `on_loaded`.
@@ -29,19 +32,22 @@ pub enum ResendStep {
     Describe(Box<ResendJob>),
     /// Select the table's next keys after the cursor, and call `on_keys`.
     FindKeys { oid: u32, cursor: ResendCursor, awaits_backlog: bool },
-    /// Have the core record the IDs of live events for exactly these ordering keys, and call `on_watched`.
+    /// Have the core record the IDs of live events for exactly the keys with these [`ResendKey::ordering_key`] hashes, and call
+    /// `on_watched`. Live events can overtake the resent ones, so the job repeats them afterwards.
     Watch(Vec<u64>),
     /// List the IDs of these keys' rows, and call `on_rows`.
     ListRows { oid: u32, keys: Vec<ResendKey>, xids: Vec<u32>, awaits_backlog: bool },
     /// Read as many of these rows as fit into a page, and call `on_read`.
     Read { oid: u32, rows: Vec<ResendRow>, xids: Vec<u32> },
-    /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`.
+    /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`. If no job is running, it is `None`,
+    /// and only the edits are stored.
     Save(Option<Box<ResendJob>>, Vec<IncompleteEdit>),
-    /// Wait until this time, if any, or until there is a reason to call `on_report` or `on_wake`.
+    /// Wait until this time, if any. Stop waiting to call `on_report` if the core reports on resent events, or `on_wake` if a command
+    /// notifies the relay of a request.
     Wait(Option<Instant>),
 }
 
-/// The relay's limits, of which a resend takes at most half.
+/// The relay's rate limit and window size. A resend uses at most half of each, to leave room for live events.
 #[derive(Clone, Copy, Debug)]
 pub struct ResendLimits {
     /// The rate limit in events per second, if there is one.

@@ -9,7 +9,7 @@
 //! transaction 42 that moved the table into the schema.
 //!
 //! A table's *family* is the facts about it, its ancestors and children, and the publication. `exceptions` are the tables in
-//! the publication's `EXCEPT` clause.
+//! the publication's `EXCEPT` clause, and `is_via_root` is its `publish_via_partition_root` option.
 
 use serde_json::{Value, json};
 
@@ -126,6 +126,7 @@ fn each_inheritance_child_needs_its_own_entry() {
 
 #[test]
 fn a_needed_column_must_be_published() {
+    // The entry's column list has only the column number 1, which is `id`.
     let only_id = ("/family/table/table_entry/columns", json!([1]));
     // These changes set `attgenerated` for `payload`, which has index 1 in `columns`.
     let stored = ("/columns/1/generated", json!("s"));
