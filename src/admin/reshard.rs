@@ -8,7 +8,7 @@
 //! Requesting another count cancels the pending shards. A set is identified by its shard count. In stored records, that count is
 //! the field `of`, as in "shard 1 of 4".
 
-/// Checks that the reshard can succeed, before anything is created.
+// Checks that the reshard can succeed, before anything is created.
 mod validate;
 
 use std::time::Duration;

@@ -6,7 +6,7 @@
 //! finished. The rows of a key are sorted by their *place*: the table's order column, or else their creation time.
 //! That is not the `Place` of an event in its source's stream.
 
-/// Counts the rows that a resend would send.
+// Counts the rows that a resend would send.
 mod count;
 
 use std::sync::Arc;
