@@ -75,6 +75,7 @@ pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Fail
         .log_internal_errors(false);
     let installation = if is_terminal || prints_check_report {
         let builder = if is_terminal { builder } else { builder.with_ansi(false) };
+        // `EscapedFields` escapes unprintable characters, so that logged text cannot control the terminal.
         builder.fmt_fields(EscapedFields).finish().with(silencing_layer).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);

@@ -29,8 +29,8 @@ pub enum Fault {
     NeverPin,
     /// Applies the shared progress to a new table immediately, although its existing rows have not been read.
     TrustNewTables,
-    /// Ignores the transaction ID, stored with the progress, before which all rows count as processed. (This horizon is
-    /// not the receipt horizon.) Only the transaction ID in a row's own `xid` column then decides whether it is processed.
+    /// Ignores the *progress horizon*: a stored transaction ID, such that every row with an earlier `xmin` counts as processed.
+    /// Only the transaction ID in a row's own `xid` column then decides whether the row is processed.
     IgnoreHorizon,
     /// Does not notice that the server has crashed or failed over, which starts a new *incarnation* of it, and so keeps
     /// using the progress that it has in memory.
@@ -75,8 +75,8 @@ pub enum Fault {
     /// Reads PostgreSQL's counts of the writes to the outbox tables after taking a snapshot for the progress, instead of
     /// before. The counts can then include writes that the snapshot does not see.
     StatisticsAfterSnapshot,
-    /// Loses the timestamp that is stored with the progress to say when there were last any events. This happens when a
-    /// newer snapshot replaces one that is not stored yet, and should inherit its timestamp.
+    /// Fails to update the time of the latest events, which is stored with the progress. When a snapshot without new events replaces a
+    /// snapshot that is not stored yet, it should inherit that snapshot's time, but does not.
     DropEventTime,
     /// Discards an in-progress transaction although it has rows of tables in the publication.
     DiscardStreamedRows,

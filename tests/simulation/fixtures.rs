@@ -60,6 +60,7 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
     let mut top_level_yaml = String::new();
     let mut window_events = 64;
     let mut parking = Vec::new();
+    // A `Setting` is one way in which a simulated history departs from the defaults. `word` is the option's YAML value.
     for setting in settings {
         match setting {
             Setting::Refused(word) => policy = format!("refused: {word}"),
@@ -126,7 +127,7 @@ pub fn payload(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::Poison => b"\"poison\"",
         Kind::Unsendable => b"\"unsendable\"",
-        // Only the second version of the registry's schema accepts this payload.
+        // The simulated registry's schema accepts only strings at first. This number becomes valid with the schema's second version.
         Kind::Evolved => b"2",
         _ => b"\"valid\"",
     }

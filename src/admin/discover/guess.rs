@@ -20,7 +20,8 @@ pub struct Guess {
     pub roles: Vec<(Role, String)>,
     /// A template for the topic or exchange.
     pub topic: String,
-    /// A member of a JSON column that takes the place of the aggregate ID.
+    /// The path of the message key within a JSON column, such as `headers.PARTITION_ID`, if the framework stores the key there.
+    /// That value then also serves as the ordering key, in place of an aggregate ID.
     pub key: Option<&'static str>,
 }
 
@@ -65,7 +66,7 @@ impl Guess {
     }
 }
 
-/// Whether each of `roles` has a column that needs no mapping.
+/// Whether each of `roles` has a column with a default name, which the relay finds without any configuration.
 pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
     roles.iter().all(|role| default_column(table, *role).is_some())
 }
@@ -73,7 +74,7 @@ pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
 /// Keeps the tables that are most likely outboxes. These are the first of the following groups that is not empty:
 ///
 /// 1. The tables that have the standard columns (ID, aggregate type, aggregate ID and payload) under their default names.
-/// 2. The [mappable](is_mappable) tables. If there are any, the configuration's default table is kept too.
+/// 2. The [mappable](is_mappable) tables. If there are any, the default table `public.outbox` is kept too.
 /// 3. The tables with "outbox" in their name.
 pub(super) fn likeliest_outboxes(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
     let has_standard = tables.iter().any(|it| has_default_columns(it, &super::STANDARD_ROLES));

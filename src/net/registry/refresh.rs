@@ -4,7 +4,8 @@
 //! module makes the requests at a limited rate.
 //!
 //! A route has up to three schema settings: `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches
-//! versions from the registry, and a [`Subjects`] collection, which holds the versions that are loaded.
+//! versions from the registry, and a [`Subjects`] collection, which holds the versions that are loaded. An event that no loaded version
+//! accepts waits for a refresh of its subject before it is rejected, because a newer version may accept it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,7 +22,7 @@ const CHECK_INTERVAL: BackoffPolicy =
 
 /// Selects the lowest position that the standbys in `synchronized_standby_slots` have flushed, and no row if one of them has no
 /// usable physical slot. If none is listed, it selects the end of the WAL, because every write of parked events has already
-/// waited for this server's disk. The caller extends the final `HAVING` clause.
+/// waited for this server's disk. The caller adds a test to the final `HAVING` clause that the server has not restarted or failed over.
 ///
 /// Before PostgreSQL 17, the extension `pg_failover_slots` has the equivalent of `synchronized_standby_slots`.
 const DURABLE_POSITION: &str = r#"
@@ -38,7 +38,8 @@ WHERE listed.name <> ''
 HAVING count(*) = count(slot.restart_lsn)"#;
 
 /// Returns the position up to which the relay's writes are durable. Returns `None` if that is unknown, or if the
-/// server has restarted or failed over since the writes were made. `server_run` identifies the server and its start at that time.
+/// server has restarted or failed over since the writes were made. `server_run` identifies the server that took the writes, and
+/// when that server was started.
 pub(super) async fn durable_position(
     session: &SqlSession,
     server_run: &ServerRun,

@@ -18,7 +18,8 @@ pub(super) fn additions(
 ) -> TopicSettings {
     let mut added = TopicSettings::new();
 
-    // The needed limit includes a margin. The brokers' `message.max.bytes` is the default for a topic's `max.message.bytes`.
+    // The needed limit is `max_event_size` plus a margin. `number` parses a setting, and gives `None` if it is absent.
+    // The brokers' `message.max.bytes` is the default for a topic's `max.message.bytes`.
     let needed_bytes = required_size_limit(max_event_size);
     let default_bytes: Option<usize> = number(broker_settings, "message.max.bytes");
     if default_bytes.is_none_or(|bytes| bytes < needed_bytes) {

@@ -8,7 +8,8 @@
 //! The *fencing epoch* is a counter in the stored state that every takeover increments. Each update checks it through an `EpochHolder`,
 //! so that a session which has been replaced marks nothing.
 //!
-//! In a table without identifying columns, a row is identified by its row version. If another client updates the row
+//! In a table without identifying columns, a row is identified by its *row version*, the physical tuple that every update replaces.
+//! If another client updates the row
 //! before it is marked, it is read again. The later rows of its ordering key must then be *repeated* (left unmarked and
 //! read again) as well, or that old event would be the last one that consumers see for the key.
 
@@ -230,7 +231,7 @@ impl MarkBatch {
                 if !keys.is_empty() {
                     return Ok(MarkOutcome::RepeatKeys(keys));
                 }
-                // No key has to be repeated for the missing rows, so they are given up.
+                // Each missing row was deleted, was marked by another client, or has no key to keep in order. Stop tracking these rows.
                 ready.retain(|row| !missing.contains(&row.identity));
                 vanished_rows.extend(missing);
                 continue;
@@ -328,7 +329,8 @@ impl RowsToMark {
             .await?;
         let unsent_ids: HashSet<&str> = found.iter().filter_map(|row| row.get(0)).collect();
 
-        // A row without an ID cannot be looked up, so it may have been updated.
+        // *Unsent* means here that the row's status column is still unset. A row without an ID cannot be looked up, so it is assumed
+        // to have been updated.
         let is_unsent =
             |row: &&SettledRow| row.id.as_deref().is_none_or(|id| unsent_ids.contains(id));
         Ok(missing_rows.into_iter().filter(is_unsent).filter_map(|row| row.ordering_key).collect())
@@ -367,7 +369,7 @@ impl RowsToMark {
         // The result lists the locked rows with their locker's process ID, and the missing rows.
         //
         // `ctid = ANY (…)` fetches rows directly. A `ctid` is unique only within a partition, so `(tableoid, ctid)` is tested too, and
-        // `IS TRUE` keeps the planner from turning that test into a join. `RESTORE_SEARCH_PATH_SQL` is for the application's triggers.
+        // `IS TRUE` keeps the planner from turning that test into a join. // `RESTORE_SEARCH_PATH_SQL` undoes the relay's own `search_path`, because the application's triggers may use unqualified names.
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (
@@ -423,8 +425,8 @@ pub(super) async fn mark_where(
     max_rows: u64,
 ) -> Result<u64, Failure> {
     let name = table.name.sql();
-    // `due` locks the rows, unless the session has lost its fencing epoch. Only the rows that really have the `sent`
-    // status afterwards are counted.
+    // `due` locks the rows, unless the session has lost its fencing epoch. A trigger could override the update, so only the
+    // rows whose status column is really set afterwards are counted.
     let sql = format!(
         "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
          WITH due AS MATERIALIZED (

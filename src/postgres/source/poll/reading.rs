@@ -8,7 +8,9 @@
 //! The poller's `feed` sends pages to the relay, and its `ledger` tracks them. `ledger.record` changes `ledger.state` at
 //! once, and the stored state when all events sent so far are settled. `ledger.owner` is this session's right to write that
 //! state. A table's `entry` in the state has its pin and, in `mark`, the status column by which it was last polled.
-//! A `ServerRun` detects that the server has restarted or failed over.
+//!
+//! `owner.holder.server_run` identifies the running server on which this session began. Its SQL `condition` becomes false after a
+//! restart or failover, and `require_same` and `verify` then fail.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -49,6 +51,7 @@ impl Poller {
         match self.catalog.tables.get(oid).filter(|table| self.is_polled(table)).cloned() {
             Some(table) => {
                 let page = self.read_page(session, &mut round, &table).await;
+                // A failure that concerns only this table normally becomes `Ok` here, and the table is retried or suspended.
                 read = self.handle_read_result(&table, page);
             }
             // The table is gone, suspended or awaiting a backfill. In the last two cases it is pinned, so skipping it loses no row.
@@ -82,8 +85,10 @@ impl Poller {
         ServerRun::require_same(row.get(0))?;
         let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
 
-        // There may be rows to read in the first round, after the ledger has left rows unmarked to be read again, and after
-        // another client's transaction has ended.
+        // There may be rows to read in three cases:
+        // - This is the session's first round.
+        // - The ledger has deliberately left rows unmarked so that they are read again, which raises `reread_count`.
+        // - A transaction other than the relay's own has ended since the snapshot of the shared progress.
         let reread_count = self.feed.ledger.reread_count;
         let may_have_new_rows = !self.has_polled
             || reread_count != self.seen_reread_count
@@ -133,12 +138,13 @@ impl Poller {
             }
         };
         let mut probed: Vec<(&Table, String)> = Vec::new();
-        // Probing a single table would save no statement.
+        // A *probe* is one statement that tests these conditions for many tables. With a single table, it would save no statement.
         if tables.len() > 1 {
             probed.extend(tables.values().filter_map(|table| Some((&**table, condition(table)?))));
         }
 
-        // Prepared statements rule out idle tables first, but only among those that are polled by transaction.
+        // Before the probe, `prefilter` finds tables without new rows more cheaply, because its prepared statements need no planning.
+        // It supports only tables that are polled by transaction.
         let by_xid = Vec::from_iter(
             probed
                 .iter()
@@ -220,6 +226,7 @@ impl Poller {
             self.mark_formerly_locked(session, table, status_column).await?;
         }
 
+        // This waits for room in the window, and returns how large the page may be.
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
         // An unfinished read by transaction continues with its own snapshot, after the last value of the table's identity
@@ -230,6 +237,8 @@ impl Poller {
             }
             _ => (round.to.clone(), None),
         };
+        // `NewRows::until` builds the query by transaction, or gives `None` if the table lacks the columns for it. The code `CHANGED` then
+        // reports that the table's definition has changed. From here on, `after` is where the next page starts, or `None` at the end.
         let (page, after) = match (&status_column, NewRows::until(&to, table, &ledger.state)) {
             (None, Some(rows)) => {
                 rows.page(
@@ -275,7 +284,8 @@ impl Poller {
                 self.feed.ledger.record(move |state| {
                     state.edit_entry(oid, |entry| {
                         entry.progress = entry.progress.max(&read);
-                        // The listed partitions would inherit this progress when detached, but the interrupted read may have missed one.
+                        // A partition in `entry.partitions` inherits the table's progress when it is detached. The interrupted read
+                        // may have missed a partition, so none may inherit this progress.
                         entry.partitions.clear();
                     });
                 });

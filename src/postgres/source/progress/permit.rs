@@ -25,7 +25,7 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// A blocked reader counts as stalled after this time.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
-/// How many streamed rows of pinned tables are remembered.
+/// The most hashes that [`StreamReport::watched_digests`] keeps.
 pub(super) const MAX_WATCHED_DIGESTS: usize = 100_000;
 
 /// The reader's progress through the stream.
@@ -41,7 +41,8 @@ pub struct StreamReport {
     pub transactions: u64,
     /// Since when the reader has been waiting at the gate, or at the end of a drain.
     pub blocked_since: Option<Instant>,
-    /// The hashes of the streamed rows of [`Permit::watched`] that the tracker has not taken yet.
+    /// The hashes of the streamed rows of [`Permit::watched`] that the tracker has not taken yet. The tracker unpins such a table without
+    /// a backfill if the hashes show that the slot has streamed all its unprocessed rows.
     pub watched_digests: Vec<u64>,
     /// This is set while a row waits at the gate because sending it after its table's backfill would *rewind* its key to an
     /// old event. It has the table's OID and the stage to store first, which says whether the backfill must be repeated.
@@ -169,7 +170,8 @@ impl StreamReport {
 }
 
 impl Permit {
-    /// The barrier while a write of the tables' entries and pins may be in flight. Every position precedes it.
+    /// The value of `barrier` while a write that changes the stored tables or pins may be in flight, so that its WAL position is unknown.
+    /// Every position precedes this value, and must therefore be stored before it is reported.
     pub(super) const UNKNOWN_BARRIER: Lsn = Lsn::new(u64::MAX);
 
     /// The permit before the first check. With stored state, it lets no row pass.
@@ -179,7 +181,7 @@ impl Permit {
         Self { has_state, drain_end, stored, barrier: Self::UNKNOWN_BARRIER, ..Self::default() }
     }
 
-    /// Whether the session owns its state and has checked the catalog.
+    /// Whether the session's first check has succeeded, so that it has taken over the stored state and verified the catalog.
     pub fn has_checked(&self) -> bool {
         self.catalog_check.is_some()
     }

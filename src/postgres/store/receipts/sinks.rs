@@ -1,7 +1,7 @@
 //! Finds out from its receipts which sinks a relay has delivered to lately.
 //!
-//! Earlier releases did not record their sinks in the stored state. A trial needs to know them, so that it does not consume
-//! the events of a relay that delivers to a broker.
+//! Earlier releases did not record their sinks in the stored state. Before a trial takes over a relay's position, it needs to know that
+//! relay's sinks. Otherwise it could merely print, and then confirm, events that were meant for a broker.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,7 @@ pub async fn latest_sink_names(
     let mut names = BTreeSet::new();
     // A receipt source is the OID and name of a table, under which its receipts are stored.
     for table in ReceiptSource::all(session, relay).await? {
+        // With the default filter, `condition` selects all receipts of this relay and table. `number` is a batch's serial number.
         let sql = format!(
             "SELECT DISTINCT outcomes FROM (
                  SELECT outcomes FROM pgoutbox.receipts WHERE {}

@@ -18,6 +18,7 @@
 //! The transitions for streamed rows are made in `source::progress`.
 //!
 //! In the stored state, the *checkpoint* has the stream's position and progress, and the *registry* has one *entry* per table.
+//! A `Progress` uses a PostgreSQL snapshot to say which rows are processed. `max` and `min` give the later and the earlier progress.
 //! A pin's `repair` says how the missed rows will be read, its `target` is the measured extent of the backfill, and
 //! `inherited` replaces the table's progress for some of its partitions or children.
 
@@ -39,9 +40,9 @@ pub struct ClosedGap {
     /// The transaction that ended a publication gap by publishing the table again, or `None` if there was no such gap.
     pub closed_by: Option<u64>,
     pub stage: GapStage,
-    /// Whether the backfill began within the overlap of an earlier one. Once a key has been rewound, the relay stops suppressing its
-    /// duplicates, so that its newer events follow. For a key that the earlier overlap has rewound, the relay therefore sends even
-    /// the duplicates that it remembers from this backfill.
+    /// Whether the backfill began within the overlap of an earlier backfill. If so, even a remembered duplicate can rewind its key.
+    /// The earlier overlap may already have rewound that key, and the relay suppresses no further duplicate of a rewound key, because
+    /// the key's newer events must follow the old one.
     pub is_nested: bool,
 }
 
@@ -183,9 +184,9 @@ impl State {
                 });
             }
 
-            // After a publication gap, the record is kept, because a server crash can move the slot back into the overlap. A table's
-            // first backfill is an exception: it also follows a publication gap, and with thousands of new tables, such as one per
-            // tenant, the records would bloat the state.
+            // After a publication gap, the record is kept, because a server crash can move the slot back into the overlap. A table's first
+            // backfill, which starts from an empty snapshot, is an exception. Every newly published table seems to have had a publication
+            // gap, so with thousands of new tables, such as one per tenant, the records would bloat the state.
             let is_first_backfill = gap.progress.snapshot.is_empty();
             let keeps_record = has_slot && gap.closed_by.is_some() && !is_first_backfill;
             let kept = keeps_record.then(|| ClosedGap { stage: GapStage::Passed, ..gap }.into());

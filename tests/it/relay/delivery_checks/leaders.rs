@@ -10,6 +10,7 @@ on_postgres!(leaders_that_change_lose_and_reorder_nothing);
 /// Brokers 0 and 1 replicate every partition. Broker 1 is alternately killed and stopped gracefully, and leads partitions again
 /// after each restart. Broker 0 never stops, so Kafka itself loses none of the events that it accepts while broker 1 is down.
 async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
+    // No other test uses this cluster meanwhile, so its brokers may be stopped.
     let mut kafka = PrivateKafka::two_brokers_from_pool().await;
     let database = Database::create(server, "leaders").await;
     database.create_outbox().await;
@@ -40,7 +41,7 @@ async fn leaders_that_change_lose_and_reorder_nothing(server: Server) {
         kafka.wait_leads(/* broker */ 1, &topics).await;
     }
 
-    // Compare the records with the events that the writers have committed.
+    // `history` lists the events that the workload has committed. `judge_topics` checks that none of them is missing or out of order.
     let history = load.stop().await;
     let mut reader = Reader::new(&topics);
     let records = read_all_committed(&history, &mut reader);

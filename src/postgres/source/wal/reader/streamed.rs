@@ -1,6 +1,7 @@
 //! Switches the WAL reader between pgoutput's protocols, for `large_transactions: stream`.
 //!
-//! Protocol 2 lets the reader discard large transactions without events. If such a transaction may have events, the reader
+//! With protocol 2, the server sends a large transaction before its commit, instead of spilling it to disk. The reader discards such a
+//! transaction if it certainly has no outbox events. If the transaction may have events, the reader
 //! *falls back* to protocol 1 to read it, and later returns to protocol 2. Each switch needs a reconnect, but the session continues,
 //! so no event is sent twice.
 //!
@@ -51,6 +52,7 @@ impl Reader {
     /// were sent to the relay.
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
         // Report the confirmed position first, because another instance may resume from it if the reconnect fails.
+        // The server need not answer this status update, and a failure to send it is ignored.
         drop(self.send_status(NO_REPLY));
         // `start::reconnect` ends the old stream, verifies that it has reached the same server, and resumes at `resume_at`.
         let resume_at = self.progress.received().into();
@@ -69,7 +71,8 @@ impl Reader {
         self.server = server;
         self.stream = stream;
 
-        // Restore the short read timeout, restart the wait for the server's next message, and record that the slot is held.
+        // As on the old connection, a read blocks for at most `TICK`. The reconnect also counts as a sign of life from the server:
+        // `feedback` restarts its timeout for a silent server, and `alive_at` is the latest time at which the slot was known to be ours.
         self.stream.set_read_timeout(TICK)?;
         self.feedback.on_received(Instant::now());
         *self.channels.link.alive_at.lock() = Some(Now::read());
