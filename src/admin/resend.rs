@@ -4,9 +4,13 @@
 //! resend includes the later events of each selected key, so that the key ends on its newest event. A *redirect* sends the
 //! events to another destination than their routes specify.
 
+// Predicts how many of the selected events go to each destination, and which are omitted.
 mod forecast;
+// Warns if the previous resend is still running, or has sent some of the same events.
 mod history;
+// Predicts whether the resend will wait for a key that has parked events, or omit it.
 mod parked_key;
+// Plans the resends that repair incomplete keys.
 mod repair;
 
 use std::collections::BTreeSet;
@@ -275,7 +279,7 @@ async fn plan_shard(
             ));
         }
         let has_key_with_several_events = totals.events > totals.keys;
-        // That order is only approximate if the table has no column that numbers its rows, or if the column's sequence can hand out
+        // The order of a key's rows is only approximate if the table has no column that numbers its rows, or if the column's sequence can hand out
         // values in another order than that of the inserts.
         let is_order_unreliable =
             table.table.order_column.is_none() || table.table.unordered_sequence.is_some();
@@ -301,7 +305,8 @@ async fn plan_shard(
         keys,
         is_canceled: false,
         progress: ResendProgress::default(),
-        // The layout starts empty. The relay fills in the table and the routes for which its saved position in the job is valid.
+        // The *layout* records which table and routes the job's saved position refers to, so that a resumed job notices if they have
+        // changed. It is empty until the relay starts the job.
         layout: Some(ResendLayout::default()),
     };
 
@@ -334,7 +339,7 @@ async fn count_table(
             match ParkedKeyOutcome::predict(queue, &config.sinks) {
                 // The resend waits for the parked events, and then sends this key as usual.
                 ParkedKeyOutcome::Awaited => continue,
-                // The relay will omit the key if its parked events need an operator, which the stored failure does not always reveal.
+                // The relay omits a key whose parked events need an operator. The stored failure does not show whether these do.
                 ParkedKeyOutcome::Uncertain => forecast.add_uncertain_key(ordering_key),
                 ParkedKeyOutcome::Omitted => forecast.omit_parked_key(ordering_key),
             }

@@ -89,7 +89,8 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Returns the strongest exposure that applies to a source. Polling counts as a gap, because it has no slot.
+    /// Returns the strongest exposure that applies to a source, which is the one that weakens the guarantees most. `Exposure::Gap` means
+    /// that events do not reach the slot. It always applies to a polling relay, which has no slot.
     pub fn exposure(&self, source: Source) -> Option<Exposure> {
         let table = source.and_then(|table| self.table_exposures.get(&table).copied());
         let polling = self.polls.then_some(Exposure::Gap);
@@ -128,6 +129,7 @@ pub struct Instance {
     pub number: usize,
     /// The configuration at the start, or null if a reload may have changed it.
     pub config: Value,
+    /// Whether the process is suspended by SIGSTOP.
     pub frozen: bool,
     pub shard: Shard,
     /// The HTTP port in the configuration. The instance listens on this port plus its shard index.
@@ -214,7 +216,7 @@ impl Walk<'_> {
             command.env("PGOUTBOX_MAX_WAIT_MS", SHORT_WAIT_MILLISECONDS.to_string());
         }
         // Two test switches make rare code run often. Two in three processes resize their Kafka producer pool every 700 ms, and one in
-        // two retires idle topics eagerly.
+        // two stops monitoring an idle Kafka topic without the usual delay.
         if !self.processes_started.is_multiple_of(3) {
             command.env("PGOUTBOX_RESIZE_MS", "700");
         }
@@ -273,6 +275,7 @@ impl Walk<'_> {
         if ["parked", "resend"].contains(&args[0]) && ports.iter().any(|&port| port != ports[0]) {
             args.extend(["--url", &urls]);
         }
+        // The first port is PostgreSQL's, and the second is the HTTP base port.
         self.spawn(relay, &args, self.config_with_port(relay, self.server.port), ports[0])
     }
 

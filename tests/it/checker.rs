@@ -9,6 +9,16 @@
 //!                                          ▼ Report
 //! ```
 //!
+//! A `Delivery` is one message as a consumer received it, and its `Content` is the part that the relay sets. The modules `kafka` and
+//! `rabbit` adapt each broker:
+//!
+//! | Functions | Purpose |
+//! |---|---|
+//! | `read_*` | Read from the broker until every committed event has arrived |
+//! | `deliveries_from_*` | Convert the broker's records or messages to deliveries |
+//! | `expected_*` | Return the message that an event must produce |
+//! | `judge_*` | Call `judge` for a relay that has one topic or queue per aggregate type |
+//!
 //! Neither the writers nor the reader use the relay's code. The judge itself is tested on synthetic deliveries
 //! (`judge/tests.rs`) and on sabotaged relays.
 

@@ -2,7 +2,7 @@
 //! buckets would otherwise look healthy. This module does no I/O.
 //!
 //! The table's partition key is a topic, a partition number and a *bucket*, whose name is either a minute or one of a fixed
-//! *pool*. A row's *offset* is a time-based UUID. The sample has the first row, or *head*, of each of some buckets.
+//! list of names, the *pool*. A row's *offset* is a time-based UUID. The sample has the first row, or *head*, of each of some buckets.
 //!
 //! A *stray* row is not where the relay looks for it. A wrong partition or bucket is an error only if it affects the
 //! *current* rows, the newest of the sample, because those show what the application's writers do now.
@@ -269,6 +269,7 @@ mod tests {
         else {
             unreachable!()
         };
+        // This is the last time UUID before 2026-01-02T03:04:05Z.
         let offset = Offset::before(Timestamp::from_micros(1_767_323_045_000_000));
         let head = |(partition, bucket): &(i64, &str)| BucketHead {
             topic: "t".into(),

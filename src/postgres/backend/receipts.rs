@@ -88,6 +88,8 @@ impl SessionReceipts {
             Source::Tables => None,
         };
         let now = receipts::current_receipt_horizon(session).await?;
+        // `now` is a horizon that all rows committed so far precede. It takes effect if rows did not need receipts before. After a
+        // failover, this call also exempts the unprocessed rows from the audit.
         state.expect_receipts(now, timeline, catalog);
 
         let new_horizon = state.registry.receipts.map(|period| period.horizon);
@@ -106,6 +108,7 @@ impl SessionReceipts {
         self.is_enabled.then(|| {
             ReceiptWriter::new(
                 source.clone(),
+                // This is the session's fencing token, which proves that it still owns the stored state.
                 owner.holder.clone(),
                 self.discarded.clone(),
                 self.failing_since.clone(),

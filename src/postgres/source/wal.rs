@@ -9,6 +9,17 @@
 //!
 //! The reader keeps sending status updates while it waits for the relay, so a broker's outage does not make the
 //! replication connection time out.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `feedback` | Decides when to send a status update, and when the connection has timed out |
+//! | `contact` | Tracks when the server was last heard from, so that the relay stops sending if it may have lost the slot |
+//! | `link` | Holds the state that the reader, the guard and the relay share |
+//! | `queries` | Runs the guard's SQL. Its `read_snapshot` returns the current snapshot with the end of the WAL |
+//! | `guard` | Verifies the catalog, stores the progress, and gives the reader its permits |
+//! | `relation` | Decides from pgoutput's Relation messages which rows are events |
+//! | `start` | Opens the replication connection, and starts to stream |
+//! | `reader` | Decodes the stream into batches |
 
 mod feedback;
 mod contact;
@@ -88,7 +99,7 @@ pub struct Subscription {
     pub drain: Option<WalSnapshot>,
     /// How often the preceding sessions timed out waiting for the walsender, which extends this session's timeout.
     pub timeouts: TimeoutHistory,
-    /// The protocol of the session's first connection.
+    /// The pgoutput protocol version of the session's first connection. The reader may later reconnect with the other version.
     pub protocol: Protocol,
 }
 
@@ -247,8 +258,8 @@ impl Wal {
     ) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
         if let Some((owner, ..)) = &owned {
-            // Let the reader see whether any receipts could not be stored. It signals that in its tagged positions, so that the next
-            // session exempts their rows from the audit.
+            // Share with the reader the record of receipts that could not be stored. The tag of the positions that it confirms then
+            // tells the next session that receipts were lost, and that session exempts the affected rows from the audit.
             self.link.discarded_receipts.get_or_init(|| owner.discarded_receipts.clone());
         }
 
@@ -299,6 +310,7 @@ impl Wal {
             // publication omits a table, because the slot then stands still, and parking would free no WAL.
             log: if permit.coverage_gap.is_none() { *self.link.retained_wal.lock() } else { None },
             gap: permit.coverage_gap.clone(),
+            // A stall is a problem that has kept the reader blocked for a while, or else the server's silence.
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),

@@ -3,6 +3,9 @@
 //!
 //! Between jobs, it tells the relay when its writes have become [durable](super::durability), so that they would survive a failover.
 //!
+//! A write's *barrier* is the WAL position that must be durable before the relay may confirm the events that depend on the write.
+//! Each session increments a stored fencing token, the *epoch*. An [`EpochHolder`] has the session's epoch, which its writes check.
+//!
 //! The parked events of one key form a *queue*. The answer `Fenced` ends the session: either another session has taken the relay
 //! over, or this one can no longer tell what is stored.
 //!
@@ -50,6 +53,7 @@ pub async fn read_content(
         totals: parked::totals(session, slot).await?,
         // These are the stored events that the source may deliver again.
         kept: parked::settled_since(session, slot, position).await?,
+        // An earlier write may not be durable yet. For a streaming relay, this barrier is the current end of the WAL, which covers them all.
         barrier: Some(holder.barrier(session).await?.into()),
         ..StoreContent::default()
     })
@@ -128,6 +132,7 @@ impl StoreWorker {
     /// Asks the server which writes are durable, and returns an answer if there are new ones. A failure is only logged, because
     /// the relay also learns this when its stream passes their barriers.
     async fn check_durability(&mut self) -> Option<StoreAnswer> {
+        // `server_run` identifies the server as it was running when the session began, so that the check detects a restart or failover.
         let checked =
             async { durable_position(self.session.get().await?, &self.holder.server_run).await };
         let found = checked.await.unwrap_or_else(|failure| {
@@ -251,6 +256,7 @@ impl StoreWorker {
         let delivered_count = delivered.len();
         // Removing a key's parked events returns the key to live delivery, which is what `Return` means in these fault names.
         sabotage::abort_if_active(Fault::DieBeforeReturn);
+        // This sabotage reports the removal without performing it, so that a key's later events are sent too early.
         if sabotage::active(Fault::ReturnEarly) {
             return StoreAnswer::Removed { events: delivered_count, barrier: None };
         }
@@ -261,6 +267,8 @@ impl StoreWorker {
             let removed = async {
                 let session = self.session.get().await?;
                 if let Some(writer) = &self.receipts {
+                    // The audit accepts a row in `pgoutbox.parked` in place of a receipt. If receipts were recently lost, this call
+                    // therefore exempts the events from the audit before their rows disappear.
                     writer.before_removal(session, places).await?;
                 }
                 // Dead letters come first. Otherwise a crash could leave them queued, to be retried after later events were delivered.
@@ -273,6 +281,7 @@ impl StoreWorker {
                 Ok(position) => {
                     sabotage::abort_if_active(Fault::DieAfterReturn);
                     if let Some(writer) = &mut self.receipts {
+                        // Count this removal, because only the first two after a loss of receipts need the exemption above.
                         writer.after_removal();
                     }
                     return StoreAnswer::Removed {

@@ -85,13 +85,16 @@ pub(super) struct Parker {
     /// The store must be read again. It has moved new dead letters out of their keys' queues, to be sent to a
     /// dead-letter destination, and `queues` does not know them yet.
     must_reconcile: bool,
-    /// Stored events that a broker may already have, so that skipping them may come too late. An earlier session may have
-    /// transmitted them, or they were delivered while the skip was running.
+    /// The stored events that a broker may already have, so that an operator's skip may come too late to prevent their delivery. Either
+    /// an earlier session may have transmitted them, or they were delivered while the store was applying the skip.
     stored_in_doubt: InDoubtEvents,
     /// Something has changed that may allow a retry.
     may_retry: bool,
-    /// An operator has asked to skip events in this session. Intake must then not send a backfilled event a second
-    /// time, because it may be one of those.
+    /// Whether an operator has asked to skip events in this session.
+    ///
+    /// After a backfill, the slot can stream events that the backfill has already settled. `intake` sometimes sends such an event again,
+    /// so that its key ends on its newest event. That could deliver an event which the operator has skipped. If this flag is set,
+    /// `intake` therefore leaves the event to a new session, which reads from the store which events were skipped.
     has_skipped: bool,
     /// The schema and name of each table that may have unread rows which are older than its parked events. Those events
     /// are not retried in this session, because they would overtake the rows.
@@ -224,10 +227,11 @@ impl Parker {
         place: Place,
         id: &[u8],
     ) -> bool {
+        // `on_event` returns a barrier only if the event is among those that are already stored.
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.acks.add_barrier(number, barrier);
         cx.acks.settle(number);
-        // If the row was a copy, it now stands for the event itself, and must no longer be deleted as a copy.
+        // The stored row may be tracked as a copy. The event now leaves memory, so that row becomes its only record, and must be kept.
         self.queues.keep_stored_row(number);
         true
     }
@@ -317,7 +321,7 @@ impl Parker {
 
     /// Drains the sinks' outcomes: settles the delivered events, and holds the rejected ones and those behind them.
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
-        // `acks` describes the same events as `settled`, with the details that a running resend needs.
+        // `outcomes.acks` describes the same events as `outcomes.settled`, with the details that a running resend needs.
         for (origin, key, sink, destination) in outcomes.acks.drain(..) {
             resent::on_ack(cx, origin, key, sink, &destination);
         }
@@ -358,7 +362,7 @@ impl Parker {
         answer: StoreAnswer,
         effects: &mut Effects,
     ) {
-        // `catch_up` only tracks the store's health for the status, whereas the calls on `queues` affect delivery.
+        // In this method, the calls on `queues.catch_up` only track the store's health for the status. They do not affect delivery.
         self.queues.catch_up.on_store_answer();
         match answer {
             StoreAnswer::Parked(Ok(outcome)) => self.on_parked(cx, &outcome),
@@ -422,6 +426,7 @@ impl Parker {
         if cx.shutdown.is_connected() {
             self.remove_delivered();
         }
+        // Start a refresh if the queues may no longer match the store, and let the current request take its next step.
         self.refresh_if_stale(cx);
         self.advance_request(cx);
 

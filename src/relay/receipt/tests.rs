@@ -13,7 +13,7 @@ fn time(micros: i64) -> Timestamp {
 
 #[test]
 fn the_stored_digests_never_change() {
-    // The ID and the creation time are arbitrary. Other bytes would no longer match the receipts of earlier releases.
+    // The ID and the creation time are arbitrary. If their digests changed, the receipts of earlier releases would no longer be found.
     let key = ReceiptKey::new(b"order-17", Some(time(1_796_029_500_000_250)));
     insta::assert_snapshot!(format!("{:02x?}", key.to_bytes()), @"[d8, ea, 63, 69, 55, f0, 1e, 5c, c7, 15]");
 }

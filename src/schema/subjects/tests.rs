@@ -6,6 +6,10 @@
 //! A rejection is *provisional* if a refresh could load a version that accepts the event. A *fallback* is a version older
 //! than the initial one. `refresh_rank_if_due(loaded_at, now)` returns a priority if a refresh is due, and `end_refresh`
 //! takes the time at which the refresh began, and the versions that it found.
+//!
+//! A provisional rejection carries a *verdict*, whose `request_refresh(read_at)` returns whether the event must wait.
+//! `Subjects::single` creates one named subject for all topics. The first version in its list is the *initial* one.
+//! `take_changes` returns what has changed since its last call, such as whether the waiting events should be retried.
 
 use std::time::Duration;
 
@@ -72,7 +76,7 @@ fn the_initial_version_is_tried_first_and_then_the_five_newest() {
     }
     assert_eq!([20, 21].map(|it| select(&subjects, ANY_TOPIC, it).unwrap()), [10, 16]);
     assert!(reason().contains("v16#") && select(&subjects, ANY_TOPIC, 3).is_err());
-    // `None` means that all topics have gained a version.
+    // The subject serves every topic, so the list has `None` instead of a topic's name.
     assert_eq!(subjects.take_changes().topics_with_new_versions, [None]);
 }
 
@@ -165,6 +169,7 @@ fn each_response_restarts_the_timeout() {
 #[test]
 fn missing_subjects_are_evicted_first_and_a_pinned_one_loads_once() {
     let preloaded = vec![("known".to_owned(), Ok([version(1)].into()))];
+    // Each topic has its own subject for record keys, named `<topic>-key`. A subject that is not preloaded starts without versions.
     let no_shared_versions = Arc::default();
     let subjects = Subjects::by_topic(RecordPart::Key, preloaded, no_shared_versions, PINNED);
     let at = clock();

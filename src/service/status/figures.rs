@@ -2,7 +2,10 @@
 //! Prometheus gauge and for the rules, the text of its alerts, and their possible causes. All of these are computed from
 //! [`Readings`], a snapshot of the relay's status and of the latest sample of its database.
 
+// Relates an alert to the problems that can cause it. Its `LatentCauses` are conditions, such as an open transaction, that are too common
+// to count as problems. An alert names them only if no other cause is present.
 mod relation;
+// The next three modules define the metrics of the relay itself, of its replication slot, and of the outbox and schedule tables.
 mod relay;
 mod slot;
 mod tables;

@@ -1,8 +1,13 @@
 //! Tests the Debian package, the archive and the container image that `make dist` builds, on systems where nothing else
 //! is installed. `make test-dist` runs these tests as root.
+//!
+//! `dist_artifact` returns the path of the built file with a given suffix. `run_to_end` runs a command, and panics if it fails.
 
+// Boots a minimal Debian system, with systemd and the package, in Linux namespaces.
 mod machine;
+// Tests the container image.
 mod image;
+// Tests the installed systemd service.
 mod service;
 
 use std::fs;

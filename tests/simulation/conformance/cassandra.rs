@@ -65,6 +65,7 @@ impl Cassandra {
 }
 
 impl StoreUnderTest for Cassandra {
+    /// Starts a new session whose stream begins at position `start`, and returns the store's summary of its parked events.
     async fn open(&mut self, start: u64) -> StoreContent {
         let lease = Arc::new(Mutex::new(self.take_lease().await));
         // The cases park rows of the simulation's only outbox table, so the store gets the configuration of that table.
@@ -79,6 +80,7 @@ impl StoreUnderTest for Cassandra {
         content
     }
 
+    /// Simulates a takeover by another relay, after which the open session may no longer write.
     async fn supersede(&mut self) {
         self.take_lease().await;
     }

@@ -21,12 +21,13 @@ const TEXT_OID: u32 = 25;
 const TIMESTAMPTZ_OID: u32 = 1184;
 const XID8_OID: u32 = 5069;
 
-/// One table in the server's catalog. The simulated server numbers its DDL statements consecutively, and two fields use those numbers.
+/// One table in the server's catalog. The simulated server numbers its DDL statements consecutively, and `published_by` and
+/// `version` hold such numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Definition {
     pub exists: bool,
     pub is_renamed: bool,
-    /// A required column has another name.
+    /// Whether the required column `payload` has been renamed, so that the relay cannot find it.
     pub lacks_column: bool,
     /// The number of the DDL statement that added the table to the publication, or `None` if it is not published.
     pub published_by: Option<u64>,
@@ -138,7 +139,8 @@ routes: [{{sink: rabbitmq, topic: t0}}]"
         catalog
     }
 
-    /// Whether every named table exists, and the publication covers every configured one.
+    /// Whether every table that is configured by name exists, and the publication covers every configured table. Only `Orders` is
+    /// checked for the first condition, which fails if its name differs from the one in the configuration.
     pub fn is_covered(self, definitions: &[Definition; 3]) -> bool {
         let is_complete = |(id, definition): (TableId, Definition)| {
             let is_needed = definition.exists && self.includes_table(id, definition);

@@ -1,4 +1,4 @@
-//! Builds a row's record with one chosen route, as configured or with changed settings.
+//! Builds the Kafka record that one chosen route would produce for an outbox row, as configured or with changed settings.
 //!
 //! `pgoutbox verify --migration` uses this to find the settings that reproduce Debezium's records.
 

@@ -23,8 +23,8 @@ struct UnprocessedRange {
     is_same_table: bool,
     /// The statement's snapshot, which becomes the table's progress after the backfill.
     progress: Progress,
-    /// The rows whose status is neither the configured `unsent` nor the `sent` value, such as `RETRY`. It is `None` unless a status
-    /// column defines which rows are processed.
+    /// A status column can be configured with one value for unsent rows and one for sent rows. These are the rows with any third value,
+    /// such as `RETRY`. It is `None` unless a status column defines which rows are processed.
     leftovers: Option<Leftovers>,
     /// The lowest value of the order column to send.
     first: Option<i64>,
@@ -34,8 +34,10 @@ struct UnprocessedRange {
     has_unordered: bool,
     count: u64,
     /// Whether the backfill *repeats keys*: after an unprocessed row, it also sends the later, processed rows of the same key.
-    /// A row that has no transaction ID in an `xid` column is dated by its `xmin`, so an update can make an old row look
-    /// unprocessed. If that row were sent alone, consumers would receive an old event last.
+    ///
+    /// Whether a row is processed depends on the ID of the transaction that wrote it. Without a value in an `xid` column, that ID is taken
+    /// from `xmin`, which an update changes. An old row can thus look unprocessed.
+    /// If that row were sent alone, consumers would receive an old event last.
     repeats_keys: bool,
 }
 

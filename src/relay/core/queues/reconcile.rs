@@ -119,7 +119,7 @@ impl Queues {
         let is_selected =
             |id: &QueueId| self.first_place(*id).is_some_and(|first| first_places.contains(&first));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
-        // Held events can be copied to the store so that requests find them. `is_copied` says whether all of a key's are.
+        // Held events can be copied to the store so that requests find them. `is_copied` is true if every held event of a key has a copy.
         let unstored =
             self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
         let unstored: Vec<QueueId> = unstored.collect();
@@ -138,15 +138,17 @@ impl Queues {
         let mut backoff = self.backoff(&cause, now);
         backoff.due = 0; // `due` counts from the start of the session, so the backoff has already ended.
 
-        // If the key has earlier events without a route, this queue waits for them, and joins their group. The search takes
-        // an event's queue before and after rerouting, which are the same here. It can also look for earlier logical messages
-        // with the same prefix, but the store's summary names no prefix.
+        // If the key has earlier events without a route, this queue waits for them, and joins their group.
+        //
+        // `predecessor_group` takes the queue in which an event has waited, and its queue under the current routes. Both are `id` here.
+        // Given the prefix of a logical message, it would also look for unparsable messages with that prefix, but the summary has none.
         let prefix_key = None;
         let predecessor = self.predecessor_group(id, id, prefix_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
-        // `reconcile` has reset the count of each changed key. A key with a count was already restored from an older queue.
+        // `reconcile` has set `stored_count` to 0 for each key that it restores. A nonzero count thus means that the store has listed an
+        // older queue with the same ID. The key was already restored from that queue, which must not be overwritten.
         if self.keys.get(&id).is_none_or(|key| key.stored_count == 0) {
             self.set_state(id, group, KeyState::Waiting, backoff);
             self.update_stored(id, |key| {
@@ -189,7 +191,7 @@ impl Queues {
         let mut events = Vec::new();
         let mut ids = Vec::new();
         // `replay` lists the stored events whose position is not confirmed yet, and `barrier_if_stored` returns `Some` for
-        // those. Only that matters here, not the barrier.
+        // those. It serves here only as a test of whether the store has the event.
         let is_settled = |event: &HeldEvent| {
             is_skipped(event)
                 || self.replay.barrier_if_stored(event.place, event.id.as_bytes()).is_some()
