@@ -4,7 +4,7 @@
 //! changing its framing or credentials.
 //!
 //! A `Field` is one YAML value. Among the entries of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
-//! also takes the key's default as YAML text.
+//! also takes the key's default as YAML text. `parse_text` takes the error message for an invalid value, and then the parser.
 
 use std::time::Duration;
 
@@ -146,6 +146,7 @@ fn parse_signing_key(field: &Field<'_>) -> Result<hmac::Key, ConfigError> {
 
 /// Parses a route's `path`, and checks its literal text against [`PATH_RULES`].
 fn parse_path_template(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
+    // This is the path as it is written in the file, before any `${env:…}` or `${file:…}` is replaced.
     let written = field.unexpanded_text()?;
     if written.contains("${env:") || written.contains("${file:") {
         return Err(field.invalid(

@@ -2,6 +2,9 @@
 //!
 //! A token is a presigned URL, which this process signs. Credentials are looked up for each login, so nothing is
 //! cached that could expire.
+//!
+//! [`identity`] looks up the credentials with AWS's SDK, for which [`connector`] is the HTTP client and [`session_name`] supplies the
+//! name of an STS role session. [`container`] fetches the credentials of an ECS or EKS container without the SDK.
 
 mod connector;
 mod sdk_error;

@@ -7,6 +7,18 @@
 //! - The *`xid` column* is an `xid8` column that defaults to the ID of the inserting transaction.
 //!
 //! A table with both can be polled *by transaction*. Any other table needs a status column to be polled.
+//!
+//! | Item | Purpose |
+//! |---|---|
+//! | [`Progress`] | Defines which rows are processed |
+//! | [`Baseline`] | Keeps processed rows from being sent again if their `xid` column is NULL or was restored from another server |
+//! | [`OtherStatus`] | Finds the rows whose status column has neither of its two configured values, `unsent` and `sent` |
+//! | [`Leftovers`] | Records such rows, which the relay has never sent, so that marking and retention spare them |
+//! | [`ServerRun`] | Detects a restart or failover of the server, which is reported with the error code [`RESTARTED`] |
+//! | [`Digests`] | Holds hashes that identify events, whether they were read from the WAL or from a table |
+//! | [`precedes_rewrite`] | Builds the SQL that tells the rows that a table rewrite has copied from new writes |
+//! | [`output_text`] | Builds the SQL for a column's text as pgoutput sends it |
+//! | [`mark_grant_sql`] | Builds the `GRANT` that the relay needs to mark rows |
 
 mod snapshot;
 mod server_run;
@@ -193,7 +205,7 @@ impl Table {
         format!("{}::text IS DISTINCT FROM {}", escape_identifier(&self.id_column), literal(id))
     }
 
-    /// Whether the session's role can read every row.
+    /// Whether the connected database role can read every row.
     pub fn may_select(&self) -> bool {
         self.has_select_privilege && !self.has_row_security
     }

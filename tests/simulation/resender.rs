@@ -6,6 +6,8 @@
 //!
 //! The `World` is the simulated database and clock, and its `coverage` records which situations a run has reached. With
 //! `has_short_key`, the ordering key omits the aggregate type. A `Checked` result fails if a guarantee is violated.
+//!
+//! [`waits`] delays a query until recent commits are visible, and its result until the earlier events are confirmed.
 
 mod waits;
 
@@ -35,7 +37,7 @@ use crate::world::World;
 const MAX_PAGE_ROWS: usize = 3;
 const MAX_BATCH_KEYS: usize = 3;
 const BATCH_ROWS: usize = 9;
-/// A resender that takes more steps without waiting is in a loop.
+/// A resender that takes this many steps without waiting is considered stuck in a loop, which fails the simulation.
 pub const MAX_RESEND_STEPS: usize = 2000;
 
 /// The state of resends that outlives a session: what PostgreSQL stores, and what the checks need to know about deletions.
@@ -48,9 +50,9 @@ pub struct StoredResend {
     /// The deleted events whose rows were already gone when a resend listed their key. The resend cannot know of them, so the checks
     /// allow it to leave an older event as the key's last record.
     pub deleted_before_listing: BTreeSet<usize>,
-    /// The rows, except the last, that a batch has listed for a key that an earlier batch began. The new batch does not know which
-    /// destinations got the key's older events. If one of these rows is deleted, the resend therefore cannot tell that a destination is
-    /// left with an old event, and the checks excuse that.
+    /// The rows of keys whose resend began in one batch and continued in another, except each key's last listed row. The later batch
+    /// does not know which destinations got the key's older events. If one of these rows is deleted, the resend therefore cannot tell
+    /// that a destination is left with an old event, so the checks do not require it to record the key as incomplete.
     pub rows_of_continued_keys: BTreeSet<usize>,
 }
 
@@ -115,6 +117,7 @@ impl Session<'_, '_> {
     pub fn request_resend(&mut self, key: Key) {
         // The request time identifies a resend, so it must be unique. The number of simulated actions so far serves as its seconds.
         let asked_at = Timestamp::from_micros(self.world.actions_taken as i64 * 1_000_000);
+        // The job's `layout` will record the table and routes that its progress refers to, and starts empty.
         let mut job = ResendJob {
             asked_at,
             lsn: self.world.wal.end().lsn(),
@@ -245,7 +248,7 @@ impl Session<'_, '_> {
                 // A full batch also includes the rows that share the place of its last row.
                 let last = rows.get(BATCH_ROWS - 1).map(|row| (row.key, row.place));
                 rows.retain(|row| last.is_none_or(|last| (row.key, row.place) <= last));
-                // The cursor's key continues from the previous batch. Record each of its rows that another one follows.
+                // The cursor's key continues from the previous batch. Record all its rows but the last.
                 for pair in rows.windows(2) {
                     let row = &pair[0];
                     let next = &pair[1];
@@ -258,6 +261,7 @@ impl Session<'_, '_> {
             }
             ResendStep::Read { rows, .. } => {
                 for row in rows.iter().take(MAX_PAGE_ROWS) {
+                    // Tell the checks that the resend has read this row, and has thereby begun its key.
                     world.observe_resend_read(row);
                 }
                 let rows = rows
@@ -267,6 +271,7 @@ impl Session<'_, '_> {
                 *order = Some(ResendOrder::Send(machine.on_read(rows.collect(), now)));
             }
             ResendStep::Save(job, edits) => {
+                // `edits` change the stored list of incomplete keys. Verify them against what the simulation has observed.
                 world.check_resend_save(job.as_deref(), &edits)?;
                 let stored = &mut world.resend;
                 let before = stored.incomplete.len();

@@ -1,5 +1,6 @@
 //! Builds the single route that `pgoutbox import` writes, which reproduces the destination, value and headers of the
-//! EventRouter's records. Whatever it cannot reproduce is recorded as a difference for the import's summary.
+//! records of Debezium's outbox transform, the EventRouter. Whatever the route cannot reproduce is recorded as a difference for the
+//! import's summary. A [`Mapping`] is a YAML mapping.
 //!
 //! A *placement* adds a column to the record: as a header, as the partition, or as a field of the *envelope*, the object
 //! that wraps the payload.
@@ -62,7 +63,7 @@ pub(super) fn route(
     }
 
     if is_kafka {
-        // There is no name if pgoutbox's default gives the same topics.
+        // `topic.name` is `None` if pgoutbox's default topic names equal Debezium's, so that the route needs no `topic` setting.
         if let Some(name) = topic.name {
             route.fields.set("topic", name);
         }
@@ -140,7 +141,8 @@ impl ImportedRoute {
         let server = connector.first_of(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
         let mut event = Mapping::of("mode", "structured");
-        // The environment variable `TOPIC_PREFIX` replaces a server name with a `${…}` reference that pgoutbox cannot resolve.
+        // The server name may contain a Kafka Connect reference, `${…}`, that pgoutbox cannot resolve. The generated configuration then
+        // reads the name from the environment variable `TOPIC_PREFIX` instead.
         event.set(
             "source",
             format!(

@@ -4,7 +4,10 @@
 //! The expected records always come from the relay's router. If a record's row was deleted, a made-up *stand-in row* is
 //! routed instead, and only the encodings and header names are compared.
 //!
-//! A [`Cluster`] is one of the configured Kafka clusters. Its `logs` list and read its topics.
+//! A [`Cluster`] is one of the configured Kafka clusters. Its field `logs` is the client that lists and reads its topics.
+//!
+//! [`pair`] compares Debezium's record with the expected one. To find a fix for a difference, [`changes`] lists other route settings,
+//! [`routers`] builds the record with them, and [`advice`] finds the columns that Debezium's values came from.
 
 mod report;
 mod tables;

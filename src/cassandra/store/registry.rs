@@ -56,7 +56,7 @@ struct StoredGroup {
 pub struct TopicStart {
     /// The point at which the first scan begins.
     pub cursor: Cursor,
-    /// Identifies the partition count and the naming of the table's buckets with which `cursor` was found.
+    /// Describes the configured partition count and bucket names when the topic was registered, so that a relay can detect a change.
     pub layout: String,
     /// The *floor* of each partition, by number: the offset up to which its rows were already consumed, or were skipped.
     pub floors: BTreeMap<u32, Offset>,

@@ -28,6 +28,7 @@ pub(super) fn table_entry(guess: &Guess, name: &str) -> Mapping {
 
 /// Builds the route that sends the table's events to `sink`.
 pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
+    // The route starts with only its destination, which is a topic or this sink's equivalent, such as an exchange.
     let mut route = sink.destination(&guess.topic);
     if sink.has_message_keys() {
         match message_key(guess) {

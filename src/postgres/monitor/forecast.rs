@@ -78,7 +78,7 @@ impl WalGrowth {
             self.samples.clear();
         }
         self.samples.push_back(Sample { at: now, position, retained_from, confirmed });
-        // One sample at the window's edge or before it stays, so that the window is always full.
+        // Drop the samples that have left `TREND_WINDOW`, except the newest of them, so that the rest still span the whole period.
         let edge = now.saturating_sub(self.duration_of(TREND_WINDOW));
         while self.samples.get(1).is_some_and(|second| second.at <= edge) {
             self.samples.pop_front();
@@ -131,7 +131,7 @@ impl WalGrowth {
         let before = first_half.min_by_key(|sample| sample.retained_bytes())?;
         let after = second_half.min_by_key(|sample| sample.retained_bytes())?;
         let grown = after.position.bytes_since(before.position);
-        // An advancing slot counts as keeping up until the samples cover two thirds of the window.
+        // Until the samples cover two thirds of the window, they span too few steps to show a trend, so the slot counts as keeping up.
         if span < self.duration_of(TREND_WINDOW) * 2 / 3 || grown == 0 {
             return Some(0.0);
         }

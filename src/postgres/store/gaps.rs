@@ -43,6 +43,7 @@ impl State {
         let mut gaps = Vec::from_iter(self.replaced_slot_gap());
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
+            // `pending_sql` selects the rows that are still to be sent. `rows` is `None` if they were not counted.
             let rows = if began.elapsed() < COUNT_TIME_BUDGET {
                 count_rows(session, table, self.pending_sql(table).as_str(), Some(MAX_COUNTED_ROWS))
                     .await
@@ -51,6 +52,7 @@ impl State {
                 None
             };
 
+            // `catalog.get` also finds tables that have left the configuration, whereas `catalog.tables` has only the configured ones.
             let is_configured = catalog.tables.contains_key(oid);
             let (reason, fix) = match is_configured {
                 true => self.explain_pin(source, table, pin, role),
@@ -116,15 +118,16 @@ impl State {
         } else if let Some(last_read_error_and_fix) = &pin.error {
             last_read_error_and_fix.clone()
         } else if !is_streamed || self.will_backfill(source, table) {
+            // No fix is needed, because the next poll or an automatic backfill reads the rows.
             return (pin.reason.clone(), None);
         } else if source.origin == Origin::None {
-            // Two obstacles to an automatic backfill remain: a table does not record the replication origin of its rows, and
-            // without an identity or serial column, it does not record their order.
+            // The setting `origin: none` excludes rows that were replicated from elsewhere, but only the WAL records a row's origin.
             (
                 "a backfill cannot apply `origin: none`".to_owned(),
                 format!("`{RECOVER}` sends these rows whatever their origin"),
             )
         } else {
+            // The only other obstacle to an automatic backfill is that the table does not record the order of its rows.
             (
                 "it has no identity or serial column".to_owned(),
                 format!("`{RECOVER}` sends these rows, but not in order"),

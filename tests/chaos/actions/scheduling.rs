@@ -8,7 +8,8 @@
 //! delivered or skipped.
 //!
 //! An event's *number* is its index in `Walk::events`, and its *obligations* say which relays must deliver it.
-//! `Walk::scheduled` has the numbers of the scheduled events that actions may still change.
+//! `Walk::scheduled` has the numbers of the scheduled events that actions may still change. Each scheduled event has an aggregate ID of
+//! its own, which therefore identifies its row.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -174,6 +175,7 @@ pub fn cancel(walk: &mut Walk, _: usize) -> Result<bool> {
             )?;
         }
         walk.scheduled.retain(|it| *it != number);
+        // From now on, the checks treat the event like one that was rolled back, which no relay may deliver.
         walk.events[number].outcome = Outcome::Uncommitted;
         walk.events[number].obligations.clear();
     }

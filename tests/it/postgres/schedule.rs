@@ -190,6 +190,7 @@ async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) 
     for setup_sql in ["", outbox_with_status_column] {
         let fixture = Fixture::with_setup_sql(server, setup_sql, |settings| {
             let settings = settings.with("source.postgres.mode", "table");
+            // `mode: table` selects polling, and the setting `mark` names the status column and its values.
             let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
             if setup_sql.is_empty() {
                 settings
@@ -203,6 +204,7 @@ async fn a_moved_row_gets_fresh_values_so_that_polling_finds_it(server: Server) 
         fixture.add_events("old", "1 day").await;
         fixture.add_events("new", "0").await;
         fixture.run_command("wait", &[]).unwrap();
+        // `new` has been delivered, so the only scheduled event is `old`. Make it due.
         fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = '-infinity'")).await;
         assert_eq!(wait_for_event_types(&mut relay, 2).await, ["new", "old"]);
     }

@@ -61,7 +61,7 @@ pub(crate) struct SinkDriver {
     /// The number of each rejected event, with the reason.
     pub(crate) poison: Vec<(u64, Failure)>,
     pub(crate) returned: Vec<ReturnedEvent>,
-    /// The events that the sink has withdrawn before a reset, which means that the broker will never receive them.
+    /// The in-flight events that the sink has taken back from its client, and that the broker is certain never to receive.
     pub(crate) withdrawn: Vec<u64>,
     /// How often the sink has discarded its in-flight events and asked for them to be enqueued again.
     pub(crate) resets: usize,
@@ -235,6 +235,7 @@ impl SinkDriver {
     fn record_outcome(&mut self, id: DeliveryId, outcome: Outcome, now: Instant) {
         let number = self.order.get(id).expect("a delivery has one outcome").event;
         match outcome {
+            // `Appended` is an acknowledgement that also says where the broker has stored the event.
             Outcome::Acknowledged | Outcome::Appended(_) => {
                 self.acked.insert(number);
             }

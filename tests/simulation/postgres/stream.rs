@@ -5,7 +5,8 @@
 //! blocks, and reconnects with protocol 1 if they may contain events.
 //!
 //! The `World` is the simulation's whole state. Its `coverage` counts the rare situations that were `Reached`, and its
-//! `server.slot_positions` lists every position that the slot has had.
+//! `server.slot_positions` lists every position that the slot has had. `world.print` and `world.trace` write to the run's debug log.
+//! `record_lsn` converts the index of a WAL record to its LSN, and `record_at` does the reverse.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,8 +43,8 @@ pub struct Stream {
     is_drained: bool,
     /// The session must end, because a row arrived under a name that its table no longer has. The name is part of the ordering key.
     pub has_failed: bool,
-    /// The end of the last transaction with events, which the stored checkpoint must have reached when the simulation ends. The session
-    /// clears it while the publication omits a table, to waive that expectation.
+    /// The end of the last transaction with events. When the simulation ends, it checks that the relay's stored progress has reached this
+    /// position. The session sets it to `None` while the publication omits a table, which turns that check off.
     pub last_event_end: Option<Lsn>,
     pub timeline: u32,
     progress: StreamState,
@@ -162,6 +163,7 @@ impl Stream {
         } else {
             Reached::ReturnedToProtocol2
         });
+        // `moves_slot_at_reconnect` is an injected fault, which happens once.
         if self.is_connected(world) && std::mem::take(&mut world.moves_slot_at_reconnect) {
             // Another client advances the slot between the two connections.
             world.server.slot_positions.push(world.server.wal_end());
@@ -197,6 +199,7 @@ impl Stream {
             server::Change::Inserts(ids) => {
                 (ids, Some(Streamed::Commit { xid, end_lsn: record_lsn(self.next_record + 1) }))
             }
+            // Any other record of a transaction that was streamed is its rollback.
             _ => return Some(vec![Streamed::Abort { xid, subxid: xid }]),
         };
 
@@ -213,6 +216,7 @@ impl Stream {
         Some(block.into_iter().flatten().collect())
     }
 
+    /// Copies the reader's report to the guard, and passes on the reader's request for a check of the database, if it has made one.
     fn report_to_guard(&mut self) {
         let request = self.progress.share_report(&mut self.guard.report);
         self.guard.request_check(request);
@@ -310,9 +314,9 @@ impl Stream {
         if !world.settings.includes_table(table, definition)
             && !world.settings.includes_table(table, current)
         {
-            // The configuration has neither the table's name at the insert nor its current one. For `Orders`, this means that the
-            // outbox was renamed, so the reader halts. It also halts if the table has left the publication. Otherwise the table was
-            // removed from the configuration on purpose, and the reader skips its rows.
+            // The configuration has neither the table's name at the insert nor its current one. The table `Orders` is configured by
+            // name, so it must have been renamed, and the reader halts. The reader also halts if the table has left the publication.
+            // Otherwise the table was removed from the configuration on purpose, and the reader skips its rows.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
             if self.is_halted {
                 changes.push(Change::Halt(Failure::fixable("an unknown table")));
@@ -329,7 +333,8 @@ impl Stream {
         let table = known.unwrap_or_else(|| table.describe(definition));
         let (transaction, ordinal, has_events) = self.open.as_mut().unwrap();
         let event = world.server.event(id, &table);
-        // A row that could overtake a gap waits until the tracker's permit admits it.
+        // A row is *gated* if it needs the tracker's permission, for example because its table may have a gap that the row would
+        // overtake. `admit` says whether the current permit gives that permission.
         if self.progress.is_gated(oid, &event, transaction) {
             if !self.progress.admit(world.now.instant, oid, &event, transaction) {
                 world

@@ -127,6 +127,7 @@ fn a_suggested_ordering_key_has_only_columns_of_the_table() {
         "[aggregate_id, topic]`"
     );
     assert_eq!(suggestion("id topic payload", key_route).unwrap(), "[topic]`");
+    // Without aggregate columns or a message key, the events have no order that the topic could break.
     assert_eq!(
         warnings_with_columns(Some("id topic payload"), NO_TABLE_SETTINGS, topic_route),
         NO_WARNINGS,
@@ -141,6 +142,7 @@ fn routes_that_split_a_key_between_destinations_get_a_warning() {
         "{match: {event_type: Paid}, sink: r, exchange: e}, {sink: k, topic: t}",
         &["1, 2"],
     );
+    // Routes 1 and 2 each take part of a key's events. Each gets a warning, which also names the later routes that take the rest.
     assert_warned_routes(
         "{match: {event_type: A}, sink: k, topic: a}, {match: {event_type: B}, sink: k, topic: b}, {sink: k}",
         &["1, 2, 3", "2, 3"],

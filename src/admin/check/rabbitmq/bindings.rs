@@ -1,5 +1,6 @@
 //! Checks, for `pgoutbox check`, that each destination of a RabbitMQ sink is routed to a queue, and that the exchanges and
-//! queues involved cannot lose events. It works on a [`Topology`] that was read before, and does no I/O.
+//! queues involved cannot lose events. It does no I/O: the caller supplies a [`Topology`], which has the broker's exchanges, queues and
+//! bindings.
 
 use std::collections::BTreeSet;
 

@@ -6,6 +6,8 @@
 //! - The *stable period*, in which the catalog has not changed. Only transactions within it may be discarded.
 //! - Whether another client moved the slot during a reconnect.
 //! - When the reader may return to protocol 2.
+//!
+//! The tracker's `report` is the latest one from the reader, and its `permit` carries these decisions back to the reader.
 
 use std::time::Duration;
 
@@ -63,7 +65,8 @@ struct FallbackPeriod {
 }
 
 impl Tracker {
-    /// Ends the stable period if the check that began at `began` has found another catalog, or may have missed one.
+    /// Ends the stable period if the check that began at `began` has found the catalog changed, or came so late that it may have missed
+    /// a change.
     pub(super) fn end_stable_period_if_changed(&mut self, began: Instant) {
         let Self { permit, catalog, config, .. } = self;
         // The permit still has the catalog and the start time of the previous check. A catalog's `signature` changes whenever its tables
@@ -74,7 +77,8 @@ impl Tracker {
             .catalog_check
             .as_ref()
             .is_some_and(|(_, at)| began > *at + config.interval + MAX_CHECK_DELAY);
-        // With partitions or table patterns, a table can be created and dropped between two checks without leaving a trace.
+        // `can_hide_changes` is set if there are partitions or table patterns. A table with events can then be created and dropped
+        // between two checks without leaving a trace.
         permit.stable_catalog.take_if(|period| has_changed || (is_late && period.can_hide_changes));
     }
 
@@ -88,8 +92,8 @@ impl Tracker {
 
     /// Uses a sample to start a stable period, verify a reconnect and end a fallback, as needed.
     ///
-    /// `reconnects` is how often the reader had reconnected when this check began. Only those reconnects can be verified, because a later
-    /// one may have happened after the check made sure that no other session has taken over.
+    /// `reconnects` is how often the reader had reconnected when this check began. Before it takes the sample, a check makes sure that
+    /// no other session has taken over. A later reconnect may have happened after that step, so it is left to the next check.
     pub(super) fn on_slot_sample(&mut self, now: Instant, sample: SlotSample, reconnects: u32) {
         // A table has several members if it has partitions or inheritance children.
         let can_hide_changes = !self.config.source.patterns.is_empty()
@@ -108,6 +112,7 @@ impl Tracker {
             // The relay may tag a position by confirming it a byte or two short. `untagged` returns the real position.
             let is_unchanged =
                 sample.confirmed.is_some_and(|position| slot::untagged(position) <= furthest_read);
+            // The sabotage accepts the slot at any position.
             if is_unchanged || sabotage::active(Fault::TrustReconnect) {
                 self.permit.verified_reconnects = reconnects;
             } else {

@@ -15,9 +15,9 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::{ReportSender, ResendOutcome, ResendReport, ResendTicket};
 use crate::routing::Destination;
 
-/// The most live acks that are reported for a watched key between two outcomes of its resent events. Each destination is
-/// reported once in that time. Without this limit, a route that puts the event ID into the destination's name would
-/// therefore cause a report for every event.
+/// The most live acks that are reported for a watched key between two outcomes of its resent events. In that time, each destination is
+/// reported only once, which normally keeps the reports few. But a route can put the event ID into the destination's name. Every event
+/// then has a new destination, and only this limit bounds the reports.
 const MAX_LIVE_ACKS_PER_KEY: usize = 16;
 
 #[derive(Debug, Default)]
@@ -68,6 +68,7 @@ impl ResendReporter {
     pub fn must_withhold(&self, ticket: ResendTicket, key: Option<u64>) -> bool {
         let is_paused = key.is_some_and(|key| self.paused_keys.contains(&key));
         let is_obsolete = ticket < self.first_ticket;
+        // The sabotage ignores the pause, so that a key's later events overtake the one that has failed.
         is_obsolete || (is_paused && !sabotage::active(Fault::ResendPastFailure))
     }
 

@@ -263,6 +263,7 @@ impl Model {
             }
             (Step::Wait(seconds), _) => {
                 self.now += Duration::from_secs(seconds);
+                // A tick makes the sink check its timeouts. It carries the server's address for error messages.
                 BrokerEvent::Tick("broker".to_owned())
             }
             _ => return None,
@@ -385,7 +386,8 @@ fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
 
 #[test]
 fn a_stop_waits_for_confirms_until_its_deadline() {
-    // Of the 10 s of grace, 1.2 s are reserved for closing the connection, so the wait for confirms is over after 9 s.
+    // The stop has a deadline of 10 s, of which the sink reserves 1.2 s for closing the connection. It therefore still waits for the
+    // confirm after 1 s, and has given up after 9 s. An ack lets it exit at once.
     for (step, exits) in [(Step::Wait(1), false), (Step::Wait(9), true), (Step::Ack(0), true)] {
         let mut model = Model::without_pipelining();
         let mut actions = Vec::new();

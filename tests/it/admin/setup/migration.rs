@@ -1,6 +1,7 @@
 //! Tests `pgoutbox init --print --migration`, which prints SQL for the application's schema migration tool.
 //!
 //! The SQL creates the outbox table, and ends with a comment that names the `init` command that completes the setup.
+//! The helper `init` runs `pgoutbox init` and returns its output, and `check` returns the findings of `pgoutbox check`.
 
 use super::{check, code_spans, init};
 use crate::support::{Database, Relay, Server, Settings};
@@ -11,7 +12,7 @@ on_postgres!(
 );
 
 async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(server: Server) {
-    // The source mode `table` is polling.
+    // Each case has a source mode, of which `table` means polling, and further options for `init`.
     let partitioned = &["--create-table", "--partitioned"][..];
     for (mode, options) in
         [("wal", &[][..]), ("wal", partitioned), ("table", &["--notify"]), ("table", partitioned)]

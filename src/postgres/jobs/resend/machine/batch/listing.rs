@@ -86,9 +86,9 @@ impl KeyBatch {
 
 /// Returns how many rows to use of a listing that was cut off after `last`.
 ///
-/// The last key may have further rows, so it is left entirely to the next batch. If it is the only key, just the rows at its last
-/// place are left over. The next batch must finish that key, and finds it only if it still has rows after the cursor. If all rows
-/// share one place, all are used.
+/// The last key may have rows beyond the listing, so it is left entirely to the next batch. If it is the only key, this batch must start
+/// it, and the next batch finishes it. A batch finds only keys that have rows after the cursor, so the rows at the last place are kept
+/// back for the next one. If all rows share one place, that would leave nothing to send, so all are used.
 fn usable_row_count(rows: &[ResendRow], last: &ResendRow) -> usize {
     let before_last_key = rows.partition_point(|row| row.key < last.key);
     if before_last_key > 0 {
