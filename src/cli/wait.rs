@@ -23,8 +23,9 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long to wait for the relay's `/status` endpoint while looking for the cause of a timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The kinds of problem in a relay's status that explain why events are late. The kind that only says "not streaming" is left out.
-/// It names no cause, so this command's own checks of the database and the sinks are more useful.
+/// The kinds of problem in a relay's status that explain why events are late. `CatchUp` is the delivery of parked events
+/// after an outage. The kind that only says "not streaming" is left out, because it names no cause. This command's own checks of the
+/// database and the sinks are then more useful.
 const DELAYING_PROBLEMS: [ProblemKind; 10] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,

@@ -5,6 +5,18 @@
 //! `SIMULATION_HISTORIES` the number of seeds. If only the seed is set, just that one runs, and a failure prints a trace.
 //!
 //! A *situation* is a case that the histories are meant to exercise, and `Coverage` counts how often each was reached.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `actions`, `generate`, `shrink` | Define histories, derive them from seeds, and shorten those that fail |
+//! | `world`, `session` | Run a history. `world` has the state that outlives a relay process, and `session` replaces the driver |
+//! | `source`, `sinks`, `store`, `worker` | Model the WAL, the brokers, the store, and the task that runs the store's jobs |
+//! | `routing`, `registry`, `resender` | Hold the current routes, model a schema registry, and drive the production resend code |
+//! | `checks`, `incomplete`, `last_record` | Check the guarantees, the list of incomplete keys, and that keys end on their newest event |
+//! | `postgres` | Runs a second simulation, of the tracker and the core against a model of PostgreSQL |
+//! | `conformance` | Tests that the simulated store behaves like the real ones, which it reaches through `shared_servers` |
+//! | `batching`, `catch_up` | Script histories for adaptive batching, and for the delivery of parked events after an outage |
+//! | `producer_expiry`, `withdrawal` | Script histories in which Kafka forgets a producer, or the relay takes events back from a sink |
 
 #![cfg(test)]
 
@@ -139,6 +151,7 @@ fn run_seeds<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String
     assert!(failures.is_empty(), "\n{}", failures.into_values().collect::<String>());
 
     println!("{count} histories");
+    // This prints how many events a check has excused for each reason, such as having been in flight at a takeover.
     coverage.print_exemptions();
     if count >= DEFAULT_HISTORIES {
         println!("{coverage}");

@@ -194,6 +194,7 @@ async fn redirects_that_drop_the_body_or_loop_or_leave_tls_are_errors() {
             .contains("too many redirects")
     );
 
+    // The mock server has no TLS, so ask the redirect policy directly. It takes the URLs requested so far, and the redirect's target.
     let [tls, plain] = ["https://a", "http://a"].map(|url| Url::parse(url).unwrap());
     let is_get = true;
     let has_credentials = false;

@@ -6,6 +6,23 @@
 //!
 //! The parked events of one sink, table and ordering key form a *queue*. A stored event is a *copy* if a backfill or a poll
 //! will read its outbox row again.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `text` | Escapes arbitrary bytes for the table's text columns |
+//! | `stored` | Converts between an event and its row in the table |
+//! | `lookup` | Builds the SQL that finds rows by their place |
+//! | `holder` | Fences writes by the *epoch*, a counter that each takeover increments. A fenced write fails with the code `EPOCH_LOST` |
+//! | `outbox_row` | Says which outbox rows have a stored event, and which are *referenced* by an event that omits their large values |
+//! | `write` | Inserts, updates and removes events |
+//! | `read` | Summarizes the table when a session starts, lists the settled events in it, and loads pages of events for retries |
+//! | `renamed_columns` | Finds the current names of a stored event's columns |
+//! | `rerouting` | Updates the stored events after a change of the configuration, or a rename of their table |
+//! | `copy_filter` | Decides which rows a backfill or a poll omits, because their events are already stored |
+//! | `copies` | Removes copies before their outbox table is read, and moves events after a restore or a reshard |
+//! | `keys` | Computes the digests of ID and creation time by which receipts identify the stored events |
+//! | `inquiry` | Tells `pgoutbox trace` which event blocks another, and `pgoutbox wait` which earlier events are undelivered |
+//! | `operator` | Runs the queries of `pgoutbox parked`. `check_unambiguous` rejects an ID that selects events of several tables |
 
 mod text;
 mod stored;

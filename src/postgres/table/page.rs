@@ -117,6 +117,7 @@ impl PageQuery {
     ) -> Result<RowPage, Failure> {
         let Self { rows, extra, statement_limits } = self;
         let doing = format!("polling `{}`", table.name);
+        // Each entry is a column's `attnum` and the OID of its declared type, in the form that the query below builds from the catalog.
         let expected_types: Vec<_> = table
             .columns
             .iter()

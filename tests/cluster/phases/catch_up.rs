@@ -2,7 +2,8 @@
 //!
 //! The test kills two of three brokers, writes a backlog, and exceeds the WAL budget so that the backlog is parked.
 //! It restarts the brokers, and kills the primary when part of the backlog is delivered. No event may be lost or reordered.
-//! The numeric arguments of the functions that wait for a condition are timeouts in seconds.
+//! The numeric arguments of the functions that wait for a condition are timeouts in seconds. `wait_until` returns an error if it times
+//! out, whereas `expect_within` and `expect_now` record a failure and let the test continue.
 //!
 //! The `Deployment` has the Patroni `cluster`, the `relays`, and a `destination` whose consumer records the deliveries.
 //! A background *writer* inserts numbered events throughout, and a *burst* makes it insert many in a row.
@@ -104,6 +105,7 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
     let backlog = park_backlog(deployment)?;
     brokers.restart(brokers_down)?;
     // Replace the test's consumer, because it may have stalled in the outage and would then miss the middle of the catch-up.
+    // `new_consumer` starts one that reads all messages from the beginning, and is `None` if the destination does not allow that.
     let destination = &mut deployment.destination;
     if let Some(reread) = &destination.new_consumer {
         let (deliveries, consumer) = reread()?;
@@ -114,6 +116,7 @@ pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Resul
         backlog.ensure_partly_delivered(deployment)
     });
 
+    // This starts to watch for the standby's promotion, at which the writer moves to that server.
     let (_old_primary, promotion) = watch_standby(deployment);
     deployment.cluster.members[old_primary].signal(Signal::KILL);
     wait_for_promotion(deployment, &promotion)?;

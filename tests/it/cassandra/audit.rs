@@ -5,6 +5,7 @@
 //! `OutboxRow::aged` takes an event number, a key number and an age in seconds. `OutboxRow::new` omits the age.
 //! `Fixture::without_group` creates the tables without running `init`. `wait_committed` waits until the group's stored
 //! offsets have passed a row. `resent_numbers` returns the numbers of all events that have been resent to Kafka so far.
+//! `with_short_waits` caps the relay's backoffs and periodic waits at 3 s.
 
 use serde_json::{Value, json};
 
@@ -120,7 +121,8 @@ async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
         .keyspace
         .insert(OutboxRow { bucket: consumed.bucket, ..OutboxRow::aged(2, 0, 3 * 3600) })
         .await;
-    // These two rows only provide offsets. The previous consumer stopped 15 minutes ago in all four partitions.
+    // The next two rows are not inserted, and only provide offsets. They stand for the present, and for an earlier consumer of the
+    // group, which stopped 15 minutes ago in all four partitions. `init` *adopts* that consumer's offsets as the relay's start.
     let present = OutboxRow::new(0, 0);
     fixture.keyspace.commit_offsets("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
     run_successfully(&fixture.settings, "init");

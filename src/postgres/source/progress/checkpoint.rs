@@ -70,6 +70,7 @@ impl Checkpoints {
         self.pending.is_some() || transactions != self.transactions
     }
 
+    /// Whether the session drains the slot, and no longer waits for the snapshot that it started with.
     pub(super) fn is_drained(&self) -> bool {
         self.is_drain && self.pending.is_none()
     }
@@ -97,6 +98,7 @@ impl Checkpoints {
     /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still waits: under load, the stream
     /// would never reach a snapshot that is always replaced. `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop.
     /// `stored` is the progress that is stored now. `own_transactions` are the relay's own commits, which add no events.
+    /// Besides its snapshot, `check` has the position up to which events are `settled`, and the reader's count of `transactions`.
     pub(super) fn snapshot_to_store(
         &mut self,
         now: Instant,
@@ -125,6 +127,7 @@ impl Checkpoints {
         // If the new snapshot is already settled, it is stored and the earlier one never is. Without events of its own, the new snapshot
         // therefore inherits the earlier one's time, which would otherwise be lost.
         let mut earlier_time = settled_snapshot.as_ref().and_then(|snapshot| snapshot.at.clone());
+        // This sabotage loses the earlier time, so that the stored state does not show when there were last any events.
         if earlier_time.is_some() && sabotage::active(Fault::DropEventTime) {
             earlier_time = None;
         }
@@ -161,7 +164,8 @@ impl Checkpoints {
             return true;
         }
 
-        // There are no new rows. The snapshot is still useful if the last horizon is short of the wanted one and this one is further.
+        // There are no new rows, but earlier rows without an `xid` may still be waiting for the progress horizon to reach
+        // `wanted_horizon`. In that case, any snapshot that advances the horizon is useful.
         let advances_lagging_horizon = last.horizon < self.wanted_horizon.min(*horizon);
         advances_lagging_horizon || last.snapshot.xmax + MAX_XID_AGE < snapshot.xmax
     }

@@ -16,7 +16,8 @@ pub const TABLES: [&str; 3] = ["receipts", "unaccounted", "audit"];
 
 const CREATE_TABLES: &str = include_str!("../../../../migrations/0011_receipts.sql");
 
-/// Turns off compression for `keys` and `details`, which pack many receipts into a row. Their digests do not compress.
+/// Turns off compression for the columns `keys` and `details`, which pack many receipts into one row. Receipts identify their events by
+/// hashes, which cannot be compressed.
 const DISABLE_COMPRESSION: &str = "ALTER TABLE pgoutbox.receipts ALTER keys SET STORAGE EXTERNAL, ALTER details SET STORAGE EXTERNAL;\n";
 
 /// Lets the role of every relay read the tables, because each relay's retention must see the receipts of the others.
@@ -150,7 +151,7 @@ pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure
     Ok(session.query_one("reading `pgoutbox.receipts`", &sql, &[&relay]).await?.get(0))
 }
 
-/// The limits that [`removal_sql`] sets for the rest of its transaction.
+/// The timeouts that [`removal_sql`] sets for the rest of its transaction: one hour per statement, and otherwise those of the session.
 pub const REMOVAL_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_secs(60 * 60));
 
 /// Whether `sql` came from [`removal_sql`], which is recognized by the `SET LOCAL` of its long timeout at the start.

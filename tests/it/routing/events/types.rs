@@ -1,5 +1,8 @@
 //! Tests how a value of each PostgreSQL type is encoded as a payload, a key, a header and a JSON member. Streaming,
 //! resending and polling must all produce the same records.
+//!
+//! By default, a record's key is the aggregate ID, and its headers `id` and `eventType` have the row's ID and event type.
+//! `reader.read_count(n)` waits until the topic has `n` records in total, and returns all of them, including those read before.
 
 use std::collections::BTreeMap;
 

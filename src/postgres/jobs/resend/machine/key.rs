@@ -15,6 +15,9 @@
 //!
 //! *Live* events, which the relay delivers normally meanwhile, may overtake the resent ones. The core notes their IDs, and the
 //! replay repeats them last; see [`CatchUp`].
+//!
+//! A *replay* is the resend of one key within a *batch*, the set of keys that the job works on together. The job first *lists* the IDs
+//! of their rows, and then *reads* and sends the rows in pages. A row is *paced* if it counts against the job's rate limit.
 
 #[cfg(test)]
 mod tests;
@@ -269,6 +272,7 @@ impl KeyReplay {
         if outcome.pauses_key && matches!(self.phase, KeyPhase::Sending) {
             self.phase = KeyPhase::Draining;
         }
+        // Even a failed attempt may have reached the destination, whose last record of this key would then be this old event.
         if outcome.may_have_arrived {
             self.completeness.on_arrival(outcome.destination.as_deref());
         }
@@ -294,6 +298,8 @@ impl KeyReplay {
             return;
         }
 
+        // A live event may already be among the listed rows. Only the events after the last such one are appended. Until they are read
+        // from the table, they borrow the place of the last known row.
         let known_ids: HashSet<_> = self.rows.iter().map(|row| &row.id).collect();
         let last_known = events.iter().rposition(|event| known_ids.contains(&event.id));
         let first_new = last_known.map_or(0, |index| index + 1);
@@ -348,6 +354,7 @@ impl KeyReplay {
                     let stop_failure =
                         self.stop.as_mut().and_then(|stop| stop.unreported_failure.take());
                     let reason = stop_failure.as_ref().unwrap_or(reason);
+                    // `log_not_sent` logs a warning, and returns the line that describes this row in the resend's report.
                     progress.add_not_sent(log_not_sent(&row.id, reason));
 
                     // A key with schema violations is reported to the operator as stopped, but only once.
@@ -378,6 +385,7 @@ impl KeyReplay {
     pub(super) fn stop(&mut self, cause: IncompleteCause, failure: Failure) {
         self.stop = Some(KeyStop { cause, unreported_failure: Some(failure) });
         self.phase = KeyPhase::Sending;
+        // If one destination is left on an old event, the key now also counts as incomplete at the others that lack some of its rows.
         self.completeness.on_stop();
     }
 
@@ -403,6 +411,7 @@ impl KeyReplay {
     pub(super) fn checkpoint(&self) -> Option<i64> {
         let last_listed = self.listed_count.checked_sub(1)?;
         let first_repeated = self.rows.get(self.settled_count.min(last_listed))?;
+        // The cursor stays out of a stopped key, and out of a key that a restart would repeat from its first row anyway.
         if self.stop.is_some() || first_repeated.place <= self.key.first_place {
             return None;
         }
@@ -411,6 +420,7 @@ impl KeyReplay {
 
     /// Returns whether this finished replay has delivered the events that an incomplete key's `entry` records as missing.
     pub(super) fn repairs(&self, entry: &IncompleteEntry) -> bool {
+        // An entry without a key stands for a whole table, which the replay of one key cannot repair.
         let Some(key) = &entry.key else { return false };
         let missing = &entry.missing;
         let includes_missing_rows = if key.number == self.number() {
