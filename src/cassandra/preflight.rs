@@ -4,6 +4,8 @@
 //! A *group* is the relays that consume the outbox together, one per shard, and the *registry* lists the groups. Each shard
 //! has a *lease* row, which names its active instance and stores its progress. A *bucket* is one Cassandra partition of the
 //! outbox, and the *layout* is the configured partition count and bucket names. A *stray* row does not follow the layout.
+//!
+//! The submodule `layout` compares a sample of the rows with the layout. The sample has the first row, or *head*, of some buckets.
 
 mod layout;
 
@@ -91,6 +93,7 @@ impl GroupConnection {
         checks.extend(row_checks);
 
         let audit_problem = match self.last_audit_result().await {
+            // `failure` describes the undelivered stray rows, and is `None` if the audit has found none.
             Ok(Some(unread_buckets)) => unread_buckets.failure(),
             Ok(None) => None,
             Err(failure) => Some(failure),
@@ -139,6 +142,7 @@ impl GroupConnection {
 
     /// Checks the permissions by trying each kind of statement on a row that does not exist, such as one of the topic `/`.
     async fn check_access(&self) -> Result<(), Failure> {
+        // `name` is the outbox table's name, and `in_bucket` is the CQL condition on a topic, a partition and a bucket.
         let Outbox { client, config, name, bucket_condition: in_bucket, consistency, .. } =
             &*self.outbox;
 
@@ -225,6 +229,7 @@ pub async fn check_sample(outbox: &Outbox, registry: &Registry) -> (Vec<Check>, 
     })
 }
 
+/// Whether this shard has stored progress for any topic under the layout that is configured now.
 async fn has_run_with_layout(
     config: &CassandraConfig,
     registry: &Registry,

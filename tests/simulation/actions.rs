@@ -3,7 +3,7 @@
 //! Histories are generated from a seed, or scripted in a test. Items marked "Never generated" occur only in scripts.
 //! An action that does not apply does nothing, so a failing history can be shrunk by removing any of its actions.
 //!
-//! The *standby* here is the database's synchronous standby server.
+//! The *standby* here is the database's synchronous standby server. The `Expect…` actions are assertions.
 
 use std::fmt;
 
@@ -138,11 +138,11 @@ pub enum Action {
     Wait(u64),
     /// Performs `RunSource`, `RunSink` for both sinks, and `RunStore`.
     Run,
-    /// Commits, and reads as much as the core accepts.
+    /// Commits the application's open transaction, and lets the core read as many changes as it accepts.
     RunSource,
-    /// Writes, acknowledges and reports everything in flight.
+    /// The broker stores and acknowledges every message in flight, and the core takes the sink's reports.
     RunSink(Broker),
-    /// Executes and answers the pending jobs.
+    /// The store executes its pending jobs, and the core takes the answers.
     RunStore,
 
     /// A message in flight reaches the broker, which stores or rejects it.
@@ -169,7 +169,8 @@ pub enum Action {
     /// The topic loses its replicas, or the queue its quorum.
     Unavailable(Topic),
     Degrade(Topic, Degradation),
-    /// Degrades the topic under load, and checks that the events of other topics stay timely. It needs an idle relay.
+    /// Checks that destinations are isolated: it degrades the topic, commits events to it, and asserts that healthy events are still
+    /// delivered promptly. The check is skipped unless the relay is idle.
     Isolate(Topic, Degradation),
     /// Ends `Deny`, `Unavailable` and `Degrade`.
     Allow(Topic),

@@ -5,7 +5,7 @@
 //! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result
 //! refers to the environment variable `variable` instead. `secret_reference` does the same, but never copies literal text.
 //! An `ImportedValue` is the resulting text, with `notes` that become YAML comments. `EventRouter` holds the settings of
-//! Debezium's outbox transformation.
+//! Debezium's outbox transformation. `connector.record_assumption` adds a sentence to the summary that the import prints.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::database;
@@ -200,6 +200,7 @@ fn set_tables(
             "Check this table name: the connector does not specify the outbox table.".to_owned(),
         );
     } else if let Some(name) = tables.outbox.iter().find(|name| name.contains('"')) {
+        // A quoted name is case-sensitive, so the relay finds the table only if the connector has spelled it exactly.
         connector.record_assumption(format!(
             "The table `{name}` was created with exactly this case. Debezium ignores case; \
              `pgoutbox init` reports a table that differs only in case."

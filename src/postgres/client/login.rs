@@ -2,6 +2,8 @@
 //!
 //! TLS is negotiated here and not by tokio-postgres, so that it behaves as in libpq and as on replication connections. The
 //! parameter `doing` describes the operation, and begins the message of a failure.
+//!
+//! The submodule `stream` wraps the plain or encrypted socket for tokio-postgres, and enforces libpq's `require_auth` on it.
 
 mod stream;
 

@@ -105,6 +105,7 @@ impl Driver {
                     (Action::Probe(message, failed_probe_count), Some(channel)) => {
                         channel.probe(message, failed_probe_count);
                     }
+                    // This replaces the channel with a new one on the same connection, after waiting for `delay`.
                     (Action::OpenChannel(delay), Some(channel)) => {
                         let Some(event) = handle.unless_stopped(channel.reopen(delay)).await else {
                             break 'running;

@@ -7,6 +7,9 @@
 //! The string passed when a database is created only becomes part of its name. The *WAL guard* is the relay's task that checks the
 //! catalog and stores progress, on its own SQL connection. The `application_name` of the relay's connections starts with
 //! `pgoutbox:`, and that of the guard ends in ` guard`.
+//!
+//! The submodules test planned moves to another server (`moving`), outbox tables that are renamed, recreated, detached or unpublished
+//! (`tables`), and rows that PostgreSQL cannot send to the relay (`unsendable`).
 
 mod moving;
 mod tables;
@@ -82,6 +85,7 @@ async fn a_server_restored_from_a_snapshot_is_read_from_its_restored_position(se
     fixture.insert(1..=3).await;
     fixture.assert_delivered_up_to(3);
 
+    // Copy the stopped server's data directory. `cut` closes the relay's connections, and keeps it out until `resume`.
     proxy.cut();
     assert!(postgres.stop("fast").has_stopped);
     postgres.take_snapshot();
@@ -281,7 +285,9 @@ async fn the_relay_stops_writing_to_an_idle_server(server: Server) {
 async fn init_upgrades_the_state_table_of_an_earlier_release(server: Server) {
     let fixture = Fixture::new(Database::create(server, "older").await).await;
     let sql = fixture.database.sql();
+    // Imitate the table of an earlier release, which lacked these two columns. Their content does not matter here.
     sql.run("ALTER TABLE pgoutbox.relay DROP COLUMN slot_limit, DROP COLUMN published_of").await;
+    // This runs `pgoutbox run`, which must refuse to start, and captures its exit code, error and fix.
     let refusal = Refusal::from_run(&fixture.settings, /* arguments */ &[]).await;
     let exit_code = 1;
     let refusal = refusal

@@ -8,6 +8,9 @@
 //! The outbox's column `seq` numbers its rows from 1. `database.insert` takes an aggregate type, a key and an event number, and
 //! `insert_many` spreads a range of events over 20 other keys. `wait_settled_with_parked` waits until everything is confirmed,
 //! and exactly the given events are parked. The status `HANG` leaves a request unanswered.
+//!
+//! The submodules test the same property when a `backfill` overlaps the stream, during a `resend`, and across an upgrade of pgoutbox
+//! or a `rollback` to an earlier release.
 
 mod backfill;
 mod resend;
@@ -189,7 +192,8 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
         fixture.delivery_history().await
     };
 
-    // If row 2 were marked while row 1 is locked, the restart would repeat only event 1.
+    // A correct relay leaves both rows of the key unmarked, so the restart repeats both. The sabotage `mark_past_lock` marks row 2
+    // while row 1 is locked, so the restart repeats only event 1.
     assert_eq!(
         run_without_and_with_sabotage("mark_past_lock", "table", ADD_STATUS_COLUMN, run).await,
         (vec![1, 2, 1, 2], vec![1, 2, 1])
@@ -330,7 +334,8 @@ async fn parked_events_wait_until_their_table_can_be_compared() {
         fixture.respond_by_event_number(|_| 204);
         fixture.delivery_history().await
     };
-    // Without the comparison, event 1 queues behind the parked event 2, which must then be sent twice.
+    // The sabotage reads the table although the comparison has failed. The repeat of event 1 then queues behind the parked event 2,
+    // which is sent a second time when its row is read.
     assert_eq!(
         run_without_and_with_sabotage("ignore_failed_comparison", "table", ADD_XID_COLUMN, run)
             .await,
@@ -359,6 +364,7 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
             "SELECT 1 FROM pgoutbox.relay WHERE held_by IS NOT NULL AND held_until < now()",
         )
         .await;
+    // `requests` counts the requests that the webhook has received so far.
     let sent = fixture.server.requests();
     fixture.wait_for_row("SELECT 1 FROM pgoutbox.relay WHERE held_by IS NOT NULL AND held_until < now() - interval '3 s'").await;
     assert!(fixture.server.requests() <= sent + 1, "{}", relay.log());
@@ -448,7 +454,8 @@ async fn recover_warns_before_it_repeats_events_to_a_webhook() {
     assert!(warns("pgoutbox recover --all --dry-run"));
     assert!(!warns("pgoutbox recover --dry-run"));
 
-    // Rewriting the state rows in a new transaction imitates a restore from a dump.
+    // Rewriting the state rows in a new transaction imitates a restore from a dump. The stored progress is then no longer trusted, so
+    // `recover` repeats events even without `--all`.
     let restore = "CREATE TEMP TABLE dump AS TABLE pgoutbox.relay; TRUNCATE pgoutbox.relay; INSERT INTO pgoutbox.relay TABLE dump";
     fixture.outbox.database.sql().run(restore).await;
     assert!(warns("pgoutbox recover --dry-run"));

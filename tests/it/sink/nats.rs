@@ -100,13 +100,14 @@ async fn unsafe_denied_and_unbound_subjects_are_parked() {
     }
 
     let streams = server.streams().await;
+    // The one message is event 10. Its CloudEvents subject is its aggregate ID `a.é`, which is percent-encoded in a header.
     let [message] = &*streams.read("OUTBOX", FROM_START).await else { panic!("one message") };
     assert_eq!(
         ["ce-subject", "ce-datacontenttype"].map(|it| &message.headers[it]),
         ["a.%C3%A9", "application/json"]
     );
 
-    // A stream for the subject `B` releases event 9.
+    // A stream for the subject `B` releases event 9. The stream's settings could lose events, and `check` must warn of each risk.
     streams.create("B", json!({"storage": "memory", "max_msgs": 10})).await;
     outbox.wait_settled_with_parked(0..9).await;
     let (_, output) = run_pgoutbox(&outbox.settings, "check", &[]);
@@ -185,6 +186,7 @@ async fn logins_work_over_mutual_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_rejects_a_path_override_if_routes_have_both_subjects_and_paths() {
+    // Nothing listens on port 1. The command must reject `--path` from the routes alone, without reaching either sink.
     let outbox = SinkOutbox::create(json!({"nats": {"servers": "127.0.0.1:1"}}), json!({})).await;
     outbox.insert_many(0..1).await;
     let settings = outbox.settings.clone().with("sinks.hook.http.url", "http://127.0.0.1:1").with(

@@ -21,6 +21,8 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The running transactions that have written to table `$1`, or to one of its partitions or children. Each holds its locks until
 /// queries see its commit. Unlike `pg_stat_activity`, `pg_locks` needs no privilege.
+///
+/// `written` is a writer's lock on one of these tables. `own` is the lock that it holds on its own transaction ID, which reveals that ID.
 const RUNNING_WRITERS: &str = "
 WITH RECURSIVE tree (relid) AS (
   SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid
@@ -55,6 +57,7 @@ pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<
     let deadline = Instant::now() + VISIBILITY_TIMEOUT.min(sabotage::max_wait());
     let mut attempts = 0;
     loop {
+        // `Progress::now` queries the server's current snapshot.
         let snapshot = Progress::now(session).await?.snapshot;
         // Each 32-bit transaction ID is widened to 64 bits for the comparison with the snapshot.
         let Some(&xid) = xids.iter().find(|xid| !snapshot.sees(snapshot.widen_xid(**xid))) else {

@@ -4,7 +4,7 @@
 //! and `judge_topics` checks the records against it. `small_unless_soak` selects its second argument in a long soak run.
 //!
 //! `assert_clean` allows identical duplicates, but no lost, altered or reordered event. `assert_newest_last` also requires that
-//! the last record of each key is its newest event.
+//! the last record of each key is its newest event. `read_all_committed` reads until every event of the history has arrived.
 
 use rand::Rng;
 
@@ -65,6 +65,7 @@ async fn each_key_ends_on_its_newest_event_after_kills_with_parked_events(server
     let history = load.stop().await;
     read_all_committed(&history, &mut reader);
     relay.wait_status("nothing to be parked", |status| status["parked"]["events"] == 0).await;
+    // This waits until the stored progress counts every row as processed, so that no further record follows.
     outbox.wait_settled().await;
     judge_topics(&history, reader.read_to_end(), &outbox.topics).assert_newest_last();
 }

@@ -1,5 +1,5 @@
 //! Provides the fixture of the incident tests: a relay that delivers to Kafka and RabbitMQ through proxies, with methods
-//! that cause and resolve each [`Incident`].
+//! that cause and resolve each [`Incident`]. A proxy's `close` makes its broker unreachable, until `listen` is called.
 
 use serde_json::json;
 
@@ -82,7 +82,8 @@ impl Fixture {
             // This shortens the relay's backoff, and the time until it parks held events.
             .with_short_waits();
 
-        // The rate limit keeps the backfill running until `resolve` reloads the settings without it.
+        // `init --existing send` makes the relay backfill the rows that exist by then. At 25 events per second, 4,000 rows would take
+        // 160 s, so the backfill keeps running until `resolve` reloads the settings without that limit.
         let mut initial_settings = settings.clone();
         if incidents.contains(&Incident::Backfill) {
             database.sql().run(&insert_sql("order", 4000)).await;
@@ -182,7 +183,8 @@ impl Fixture {
     }
 }
 
-/// Returns a statement that inserts `rows` events, each with its own key and the payload "private".
+/// Returns a statement that inserts `rows` events, each with its own key. Their payload is "private", a word that the tests search for
+/// to check that the web UI shows no payload.
 fn insert_sql(aggregate_type: &str, rows: u32) -> String {
     format!(
         "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT '{aggregate_type}', n, 'Created', '\"private\"' FROM generate_series(1, {rows}) n"
