@@ -2,6 +2,19 @@
 //!
 //! `config` and `net::registry` supply the schemas, and `routing` applies them to events. Nothing here reads a file
 //! or opens a connection.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `violation` | The error for a payload that does not match its schema |
+//! | `framing` | How a Kafka record's key or value (a `RecordPart`) carries its schema's ID, and which of Apicurio's IDs (`IdType`) |
+//! | `avro`, `json` | Avro encoding and JSON Schema validation |
+//! | `absent` | Stand-ins for those two in a build without the feature `schemas`, where compiling a schema always fails |
+//! | `version` | The compiled versions to try on an event: a primary one, and up to `MAX_OTHER_VERSIONS` more |
+//! | `subject` | The loaded versions of one schema registry subject, and when to ask the registry for new ones |
+//! | `subjects` | The subjects of one schema setting of a route, which has either a single subject or one per topic |
+//!
+//! An event that no loaded version accepts gets a `Rejection`. The registry may have a newer version that would accept it, so a
+//! `ProvisionalVerdict` tells whether the event must wait until the registry has been asked again.
 
 mod violation;
 mod framing;

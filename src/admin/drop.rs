@@ -57,7 +57,8 @@ impl DropPlan {
     /// Fails if the slot is in use or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        // The refusal's fix ends with the words that introduce a command, so the same `drop` with `--force` is appended to it.
+        // The refusal's fix is unfinished, as in "stop that relay first, or remove its state anyway:". Complete it with the command that
+        // repeats this `drop` with `--force`.
         let fix = failure.known_fix().unwrap_or_default();
         let fix = format!("{fix} `{}`", self.options.command_line(&["--force"]));
         Err(failure.fix(fix))
@@ -109,7 +110,8 @@ async fn plan_with_session(
 
     let mut refusal = None;
     for relay in &relays {
-        // A shard has no events to deliver if it still waits for a reshard, or was replaced and has no stored state.
+        // A single relay is always checked. Among several shards, only the active ones can have undelivered events: a pending shard has
+        // not started yet, and a replaced one, recognizable by its lack of stored state, has handed its events over.
         let is_active =
             relay.has_stored_state && relay.membership().is_none_or(|shard| !shard.is_pending);
         let may_have_events = relays.len() == 1 || is_active;
@@ -223,9 +225,10 @@ async fn find_relays_to_drop(
         let name = shard.name_in(set);
         let mut shard_source = source.for_shard(shard);
         let has_state = members.get(shard).is_some();
-        // For a set other than the configured one, the configuration does not describe the shard. `DropTarget::find` reads a
-        // relay's stored state instead whenever its slot differs from that in `shard_source`, so the configuration is passed unchanged.
-        // If the shard has no stored state, its slot and its publication are assumed to have the shard's name.
+        // `DropTarget::find` takes a relay's settings from `shard_source` if that names the relay's slot, and otherwise from the stored
+        // state. The configuration does not describe the shards of another set, so there are two cases for such a shard:
+        // - It has stored state. Pass the unchanged configuration, which names a different slot, so that the stored state is used.
+        // - It has none. Assume that its slot and its publication are both named after the shard.
         if !is_configured && has_state {
             shard_source = source.clone();
         } else if !is_configured {

@@ -6,6 +6,24 @@
 //!
 //! A row and its record are matched by their *identity*, a hash of the sink, topic, key and event ID. If the events do
 //! not fit in memory, the comparison takes several *passes*. Each reads all rows and records, but compares only some keys.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `encoding` | Removes the encodings of Kafka Connect's converters, so that a record can be compared with its row |
+//! | `sinks` | Connects to the Kafka sinks |
+//! | `compared` | Holds the events of one pass, matches records to them, and gives each event a verdict |
+//! | `setup` | Recognizes the rows that a table had before the relay was set up |
+//! | `rows` | Reads the outbox rows, each with its status according to the stored state |
+//! | `partitions` | Numbers the Kafka partitions, and tracks which of their records Kafka may have deleted |
+//! | `groups` | Numbers the combinations of table and aggregate type |
+//! | `resend_scope` | Builds the `resend` commands that the report suggests |
+//! | `elsewhere` | Counts the events that an earlier configuration sent to another destination, or dropped |
+//! | `report` | Collects the mismatches of each kind (`Deviation`), and the events that rightly have no record (`AbsentEvents`) |
+//! | `records` | Reads a topic, and matches its records with the events |
+//! | `whereabouts` | Determines from a receipt where an event went |
+//! | `record_check` | Checks that a topic has the expected records at the offsets that receipts name |
+//! | `receipts` | Looks up the receipts of the processed events that have no record |
+//! | `migration` | Compares Debezium's records with those that the relay would send, for `verify --migration` |
 
 mod encoding;
 mod sinks;
@@ -196,6 +214,7 @@ impl Comparison<'_> {
         self.add_named_topics()?;
         loop {
             self.read_rows(on_progress).await?;
+            // This sorts the events by identity, so that records can be matched with them.
             self.events.finish_adding();
             if self.is_first_pass {
                 self.detect_compacted_topics().await?;
@@ -207,7 +226,7 @@ impl Comparison<'_> {
             for topic in topics {
                 self.read_topic(&topic, on_progress).await?;
             }
-            // Judge the events that no topic had by their receipts.
+            // For each processed event whose record was not found, check whether its receipt shows that it went elsewhere.
             Box::pin(self.consult_receipts(on_progress)).await?;
 
             // Give each event a verdict, such as found or missing. `retentions` says which records Kafka itself may have deleted.
@@ -336,6 +355,7 @@ impl Comparison<'_> {
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };
 
+        // When memory is full, `add` leaves some keys for a later pass. It returns `false` only if the keys cannot be divided further.
         let has_room = self.events.add(event);
         if has_room {
             return Ok(());

@@ -39,12 +39,13 @@ pub struct HeldBack {
 pub enum HoldReason {
     /// A relay has not processed the rows yet.
     Unprocessed,
-    /// The rows belong to parked events that were stored without some of their values, so the rows have the only copy.
+    /// The rows' events are parked, and have values that were too large to copy into `pgoutbox.parked`. The relay needs the outbox rows to
+    /// read those values when it delivers the events.
     Parked,
     /// A resend has started on their table. It may need the rows, because it must send each key up to its newest event.
     Resend,
-    /// The configuration names two values of the status column: `unsent` for a new row, and `sent` for a delivered one. These
-    /// rows have, or had, some third value, so they are not known to have been delivered.
+    /// The configuration names two values of the status column: `unsent` for a new row, and `sent` for a delivered one. The application
+    /// has at some time given these rows a third value, such as `draft`, so they are not known to have been delivered.
     OtherStatus,
     /// The rows count as processed, but have no receipt.
     MissingReceipt,

@@ -2,7 +2,7 @@
 //! `pgoutbox resend` shows it.
 //!
 //! A resend takes the tables in the order of their names, and a table's ordering keys in the order of their hashes. It sends
-//! each key's rows from oldest to newest.
+//! each key's rows from oldest to newest. A key that it abandons midway is *incomplete*: consumers have received an old event last.
 
 use serde::{Deserialize, Serialize};
 

@@ -35,6 +35,7 @@ impl FailedSession {
         source: &PostgresConfig,
         view: Option<&RelayView>,
     ) -> Option<(Identity, Position)> {
+        // Only a configured slot needs the proof. Without one, the relay uses a temporary slot, which no other process can read.
         if let Some(slot) = &source.slot {
             // This is what the failed session last wrote to the stored state, if anything.
             let (epoch, stored_position) = self.source_state.written?;
@@ -94,8 +95,8 @@ impl FailedSession {
         }))
     }
 
-    /// Returns whether the session failed at a row that the server cannot send, and `slot` has not moved past that row. Until
-    /// an operator moves the slot, a retry would only redeliver the events before the row.
+    /// Returns whether the session failed at an *unsendable* row, and `slot` has not moved past that row's commit. The walsender fails
+    /// whenever it tries to send such a row. Until an operator moves the slot, a retry would only redeliver the events before the row.
     pub fn is_retry_futile(&self, slot: Option<&SlotInfo>) -> bool {
         // Without a permanent slot, the retry creates a temporary one, which starts after the row.
         let Some(slot) = slot else { return false };

@@ -45,6 +45,7 @@ impl BackfillMeter {
         awaits_slot: bool,
         now: Instant,
     ) -> Option<BackfillProgress> {
+        // With no running table, there is progress to report only if some tables have finished and the slot is yet to be created.
         if running.is_empty() && (self.tables.is_empty() || !awaits_slot) {
             *self = Self::default();
             return None;

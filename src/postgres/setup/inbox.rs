@@ -36,6 +36,7 @@ pub async fn create(session: &SqlSession, role: Option<&str>) -> Result<bool, Fa
     Ok(!exists)
 }
 
+/// Returns the grants that a consumer needs. The sequence `inbox_duplicates` counts the duplicates that the inbox has detected.
 fn grants_sql(role: &str) -> String {
     let role = escape_identifier(role);
     format!(

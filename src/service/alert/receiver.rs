@@ -89,9 +89,9 @@ pub(super) async fn run_delivery_loop(
 /// Returns the alerts that have fired or were resolved since the states in `sent`, and all firing alerts if
 /// `is_repeat_due` is set.
 ///
-/// Alertmanager also gets an alert whose fix has changed. It can mute one alert while another fires, such as a lag during a
-/// broker's outage. Afterwards, it notifies with the last text that it received, which without the update would still ask for
-/// the broker's repair. A webhook gets no such update, because each request to it may notify a person.
+/// For Alertmanager, an alert is also due when its fix has changed. Suppose that Alertmanager mutes a lag alert while a broker is down.
+/// When the broker is back, Alertmanager announces the lag alert with the last text that it received. Without the update, that text would
+/// still ask for the broker's repair. A webhook gets no such update, because each request to a webhook may notify a person.
 fn due_alerts<'a>(
     latest: &'a LatestAlerts,
     sent: &LatestAlerts,

@@ -63,7 +63,8 @@ impl Readings {
         let mut headline = problem.cause;
         let mut fix = problem.fix;
         if let Some(symptom) = symptom {
-            // The reason of a halted or blocked relay can quote the symptom or its fix, which must not appear twice.
+            // Append the symptom's headline and fix to those of the cause, unless the cause already says the same. For example, the
+            // message of a halted or blocked relay can contain them word for word.
             if !paraphrases_symptom(problem.kind, metric) && !headline.contains(&symptom.headline) {
                 headline = format!("{headline}: {}", symptom.headline);
             }

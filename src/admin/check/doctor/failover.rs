@@ -58,8 +58,8 @@ pub(super) async fn check(
     let managed = ManagedServer::detect(session).await?;
     let manager = managed.as_ref().map(|managed| managed.platform);
 
-    // Query the other hosts of the connection URL for their copies of the slot. A stale copy is the slot that a former primary
-    // has kept. This check only reports those.
+    // Query the other hosts of the connection URL for their copies of the slot. The same call can drop a *stale* copy, which is the slot
+    // that a former primary has kept. That is turned off here, because `check` must change nothing.
     let drop_stale_copies = false;
     let copies = standbys::check_slot_copies(session, settings, name, drop_stale_copies).await?;
     // `Primary` means that the host is a second primary. That is then the only problem to report.

@@ -48,8 +48,9 @@ impl Message {
         }
     }
 
-    /// Decodes a message that follows a Stream Start. Only Stream Stop (`E`) and Origin (`O`) are parsed. The changes
-    /// in a block have another format, and are all returned as [`Streamed::Content`].
+    /// Decodes a message within a *block*: the part of a running transaction that is sent between a Stream Start and a Stream Stop.
+    /// Only Stream Stop (`E`) and Origin (`O`) are parsed. The other messages have an additional transaction ID there, which `decode` does
+    /// not expect. Each is returned as [`Streamed::Content`], which carries none of its data.
     pub fn decode_in_block(bytes: Bytes) -> Result<Self, DecodeError> {
         match bytes.first() {
             Some(b'E' | b'O') => Self::decode(bytes),

@@ -190,7 +190,8 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
     monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
 
-    // Two alerts fire because of the halt.
+    // Two alerts fire. Both are on the metric `halted` and have a `condition`, which says that the metric is still past its threshold.
+    // They are therefore listed under the halt.
     let mut status = status_of(&relay, &monitor);
     let halted = AlertStatus {
         name: "PgoutboxHalted".to_owned(),
@@ -401,6 +402,7 @@ fn a_status_with_unknown_or_missing_fields_is_parsed() {
     let document = json!({"name": "orders", "version": "9", "state": "standby", "holder": "pid 7"});
     let status = StatusSnapshot::deserialize(&document).unwrap();
     assert_eq!(status.relay.state, State::Standby { holder: "pid 7".to_owned() });
+    // The document has neither the slot's name nor its statistics.
     assert!(render(&status, NO_EARLIER_STATUS).contains("slot        unknown: unknown\n"));
     assert!(
         StatusSnapshot::deserialize(&json!({"name": "orders"})).is_err(),
@@ -436,7 +438,8 @@ fn the_lag_shows_the_age_of_a_sample_older_than_two_seconds() {
         assert!(lines.contains(&format!("\nlag         {expected}")), "{lines}");
     }
 
-    // Without a sample, the lag comes from the relay, and is always current.
+    // Without a sample, no age is shown, and the lag in seconds is unknown. The lag in bytes then comes from the relay, which has confirmed
+    // all that it has received.
     status.monitor = SlotReport::default();
     let lines = render(&status, NO_EARLIER_STATUS);
     assert!(lines.contains("\nlag         0B, unknown\n"), "{lines}");

@@ -69,6 +69,8 @@ async fn a_corrected_condition_applies_to_existing_rows_only(
     expect_first_deliveries(&fixture.start_relay().await, &[2, 3]).await
 }
 
+/// Event 1 is the only row of `outbox`, and its `processed_at` is set. `--existing send` must therefore send only event 2, the unmarked
+/// row of `outbox_2`.
 async fn a_table_whose_rows_are_all_marked_sends_no_history(
     mut fixture: Fixture,
 ) -> ScenarioResult {
@@ -94,7 +96,8 @@ async fn a_table_whose_rows_are_all_marked_sends_no_history(
 async fn logical_messages_written_before_the_first_run_are_kept(
     mut fixture: Fixture,
 ) -> ScenarioResult {
-    // This unnumbered row makes the relay start with a backfill. It is one of the two printed events.
+    // One existing row makes the relay start with a backfill. The relay then prints two events: this row and the logical message.
+    // A filler row has no event number, so `expect_first_deliveries` sees only the message, which is event 1.
     fixture.insert_filler_rows(1).await;
     fixture.set_source_option("messages", json!([{"prefix": "outbox"}]));
     fixture.admin_command(&["init", "--existing", "send"]);

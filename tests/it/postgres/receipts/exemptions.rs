@@ -8,7 +8,7 @@
 //!
 //! A row's payload is its ID. `traced_state` returns the state that `trace` reports for an ID, which is `delivered` only if a
 //! receipt exists. In the JSON of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists the
-//! tables that were not audited.
+//! tables that were not audited. `wait_processed` waits until the stored state covers all rows. A test's only sink is `out`.
 
 use serde_json::json;
 
@@ -130,8 +130,8 @@ async fn a_relay_killed_with_unwritable_state_raises_no_alarm(server: Server) {
 
     outbox.run_sql("REVOKE INSERT, UPDATE ON pgoutbox.receipts, pgoutbox.relay FROM $name").await;
     outbox.insert(2, "order", "a").await;
-    // A relay that can store neither receipts nor an exemption confirms two bytes short. That tells the next session to
-    // exempt the rows.
+    // A relay that can store neither receipts nor an exemption confirms a tagged position, two bytes before the LSN that it has reached.
+    // That tag tells the next session to exempt the rows. Wait for the slot to get there, and then kill the relay by dropping it.
     let end = outbox.query_value("SELECT pg_current_wal_insert_lsn() - 2").await;
     let is_confirmed = format!(
         "SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE database = current_database()"

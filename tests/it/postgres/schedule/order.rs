@@ -92,11 +92,12 @@ async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) 
     for key in 0..5 {
         fixture.add_events_for_key(&key.to_string(), "locked", "-50 s").await;
     }
-    // Make the row of key `k` look as if it had failed with lock_not_available, and is never due for its retry.
+    // Make the row of key `k` look as if it had failed with lock_not_available (55P03), and is never due for its retry.
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET error = '55P03', schedule_retry_at = 'infinity' WHERE aggregate_id = 'k'")).await;
     fixture.add_events("follower", "-40 s").await;
 
     let mut relay = Relay::start(&fixture.settings);
+    // Wait until the last of the five other rows has failed.
     fixture.wait_for_scheduled_row("aggregate_id = '4' AND error IS NOT NULL").await;
     fixture.add_events_for_key("free", "free", "0").await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["free"]);

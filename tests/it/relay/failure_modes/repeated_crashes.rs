@@ -19,9 +19,9 @@ fn kill_count() -> usize {
     small_unless_soak(8, 20)
 }
 
-/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats the unsettled events, and also
-/// those that were settled but not yet confirmed. This size is therefore well above what the workload writes between two status
-/// updates.
+/// The size of the relay's window, which the test uses as the bound on duplicates. A crash repeats every event since the relay last
+/// confirmed a position to the slot, including settled events that have left the window. For the bound to hold, this size must be well
+/// above the number of events that the workload writes between two confirmations.
 const WINDOW_EVENTS: usize = 1000;
 
 /// No event is lost or reordered. Duplicates are byte-identical to their originals, and the window bounds their number.
