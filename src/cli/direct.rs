@@ -2,6 +2,15 @@
 //!
 //! `init --example` prints that configuration as a YAML file. A trial (`run --url`) parses the same YAML as if it came from
 //! a file, so that it runs on an ordinary configuration. This module also prints the trial's progress lines.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `mapping` | Turns the guessed roles of a table's columns into YAML settings and messages |
+//! | `table` | Chooses the outbox table, and works out the roles of its columns |
+//! | `file` | Renders the YAML configuration |
+//! | `sink` | Describes the sink that the options select |
+//! | `url` | Separates the password from a URL |
+//! | `summary` | Composes the messages that a trial prints when it starts to read, and when it ends |
 
 mod mapping;
 mod table;
@@ -130,6 +139,7 @@ impl DiscoveredSetup {
         let options = options.with_defaults();
         let separate_password = None;
         let settings = Settings::parse(url.expose(), separate_password)?;
+        // The generated configuration refers to the environment variable `PGPASSWORD` instead of containing the password.
         let database = RedactedUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
 

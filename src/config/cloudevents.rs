@@ -1,5 +1,8 @@
 //! Parses `routes[].cloudevents`, with which a route sends its events in the CloudEvents 1.0 format. Each attribute
 //! becomes a template, which the router renders from the event's row.
+//!
+//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
+//! also takes the key's default as YAML text.
 
 use super::field::{Field, Fields};
 use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};

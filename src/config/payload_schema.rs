@@ -60,7 +60,8 @@ pub struct AvroConfig {
 }
 
 impl AvroConfig {
-    /// Whether a new version or subject in the registry can change what is loaded.
+    /// Whether loading this configuration again could yield other schemas, because the registry has gained a version or a subject.
+    /// [`Self::loads_new_versions`] is narrower: it says whether a running relay adopts new versions by itself.
     pub(super) fn follows_registry(&self) -> bool {
         let has_subject_per_topic = self.subject.is_none();
         let uses_latest_version = self.version.is_none() && self.file.is_none();

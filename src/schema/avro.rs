@@ -6,14 +6,17 @@
 //! The encoding methods take a `prefix`, the bytes that carry the schema's ID in a Kafka record. They fail with a
 //! [`Violation`], which says where and why the input does not fit the schema.
 
+// The first four modules handle single values: integers and byte strings, decimals, dates and times, and the types that are built on them.
 mod binary;
 mod decimal;
 mod temporal;
 mod scalar;
 mod compile;
+// Splits a JSON object into its top-level members, for the encoder.
 mod members;
 mod encode;
 mod decode;
+// Checks by Avro's rules of schema resolution whether one schema can read the data of another.
 mod resolution;
 #[cfg(test)]
 mod tests;

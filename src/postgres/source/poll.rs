@@ -11,6 +11,29 @@
 //! ```
 //!
 //! No statement depends on the state of an SQL session, so a pooler may run each one on a different connection.
+//!
+//! A *round* is one pass of the poller through all tables.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `poller` | Runs the main loop |
+//! | `round`, `reading` | Hold the state of a round, and run it |
+//! | `places` | Reads the rows of one table that are new in a round |
+//! | `backfill` | Reads the pages of a backfill |
+//! | `key_list`, `locations` | List the next rows in advance, so that the server need not scan the table for every page |
+//! | `probe`, `prefilter` | Test many tables with few statements, and so skip those without new rows |
+//! | `feed` | Sends pages to the relay. Its `changes_of_page` converts a page of rows into the changes of a batch |
+//! | `ledger` | Writes each change of the stored state once the events before it are settled |
+//! | `marks` | Sets the status column of settled rows |
+//! | `adoption` | Marks the rows that must not be sent when the relay starts to poll a table by its status column |
+//! | `polled_table`, `tables` | Hold each table's cursor and failures, and keep its description current |
+//! | `partitions` | Records which partitions a round has read, in case one is detached later |
+//! | `audit` | Searches for rows that polling by transaction ID cannot find. It is unrelated to the audit of receipts |
+//! | `wakeup` | Wakes the poller on a `NOTIFY`. A `WakeupTrigger` names the triggers that send it |
+//! | `shutdown` | Notices a smart shutdown of the server |
+//! | `new_slot` | Creates the slot for a relay in WAL mode that has none |
+//! | `backlog` | Counts the unsent rows, for the monitor |
+//! | `row_marker` | Sets the status column in the background while the relay reads the WAL |
 
 mod marks;
 mod ledger;

@@ -22,8 +22,8 @@ pub struct SlotBudget {
 }
 
 impl SlotBudget {
-    /// `stored` is the relay's state, if it has one. An *adopted* slot, which another client created, gets no automatic
-    /// budget: if the user went back to that client, it would miss the parked events.
+    /// `stored` is the relay's state, if it has one. An *adopted* slot, which another client such as Debezium created, gets no automatic
+    /// budget. Parking advances the slot past undelivered events, which that client would miss if the user went back to it.
     pub fn new(config: &Config<PostgresConfig>, stored: Option<&StoredState>) -> Self {
         // The state has a creation time only if the relay created the slot.
         let is_adopted = stored.is_none_or(|it| it.row.created_at.is_none());
@@ -49,7 +49,8 @@ impl SlotBudget {
         }
     }
 
-    /// Returns the probed end of the WAL together with the budget, or `None` if the budget is disabled.
+    /// Returns the end of the WAL and the budget, from which the core can tell whether its lag is excessive. Returns `None` if the budget
+    /// is disabled. `probe` is a query result with the server's current end of the WAL and its `max_slot_wal_keep_size`.
     pub(in crate::postgres) fn retained_wal(self, probe: WalsenderProbe) -> Option<RetainedLog> {
         Some(RetainedLog { end: probe.wal_end.into(), budget: self.bytes(probe.slot_limit)? })
     }

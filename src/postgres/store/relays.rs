@@ -2,7 +2,9 @@
 //! and publications relays read, whether two of them conflict, and what dropping one would delete.
 //!
 //! A relay has two rows in `pgoutbox.relay`. The one named after its slot has the `epoch`, which every takeover increments.
-//! The other, `<slot>/state`, has the *registry* in its column `resend`: a JSON document with one *entry* per table.
+//! The other, `<slot>/state`, has the *registry*: a JSON document with one *entry* per table. That row reuses the column `resend` for
+//! the registry, which has nothing to do with resending.
+//!
 //! State is *trusted* if it was written in this database. State from a restored dump is not, and its OIDs mean nothing.
 //!
 //! In a [`StoredState`], `row` is the first row, and `saved_state` is the content of the second. Releases with the older
@@ -33,8 +35,9 @@ const REVISION_SQL: &str = "\
 (SELECT string_agg(concat(slot, ':', CASE WHEN slot LIKE '%/state' THEN hashtextextended(resend::text, 0) ELSE epoch END), ',' ORDER BY slot)
  FROM pgoutbox.relay)";
 
-/// Returns an SQL condition that holds only as long as no processed row can have become unprocessed for any relay.
-/// Call this before reading the state that the condition is meant to guard.
+/// Returns an SQL condition that holds only while no relay has been added, started a session, been recovered or changed its registry.
+/// Those are the changes that can make a processed row unprocessed again, so a statement that relies on rows being processed can
+/// guard itself with this condition. Call this before reading the state from which that statement is built.
 pub async fn unchanged_condition(session: &SqlSession) -> Result<String, Failure> {
     let row = session
         .query_one("reading `pgoutbox.relay`", &format!("SELECT coalesce({REVISION_SQL}, '')"), &[])
@@ -66,6 +69,7 @@ pub fn status_column_conflict(
     let set = relays.iter().find(|it| it.row.slot == slot).map_or(slot, StoredState::set_name);
     let other =
         relays.iter().filter(|relay| relay.set_name() != set).find(polls_same_rows)?.set_name();
+    // This sabotage lets two polling relays use the same status column.
     if sabotage::active(Fault::ShareMark) {
         return None;
     }

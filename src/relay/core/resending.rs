@@ -71,6 +71,7 @@ impl Resending {
     /// Polled and backfilled rows are ignored, because they are visible already. Their transaction ID may also come from a
     /// column that was written on another server, so that a wait for it would never end.
     pub fn on_transaction(&mut self, xid: u32, read_from: ReadFrom) {
+        // The sabotage `AwaitPolledXids` remembers those transactions too, so that a resend may wait forever.
         if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
             return;
         }

@@ -11,6 +11,8 @@
 //! The rule's `bound` says whether *past* means above or below.
 //! Between the two thresholds, an alert neither fires nor is resolved, so it does not flap when the metric hovers
 //! around one of them. An unknown metric keeps an alert firing.
+//!
+//! A [`Moment`] is a point in time on two clocks: its monotonic `instant` measures durations, and its wall-clock `time` is for display.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -74,6 +76,7 @@ pub(super) fn common_labels(config: &Config, name: &str, severity: Severity) -> 
     if let Some(slot) = config.source.postgres().and_then(|source| source.slot.as_deref()) {
         labels.insert("slot".to_owned(), slot.to_owned());
     }
+    // Only a relay that is one of several shards has this label.
     if let Some(shard_index) = config.source.sharding().own_shard.label() {
         labels.insert("shard".to_owned(), shard_index);
     }

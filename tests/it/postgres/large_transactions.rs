@@ -7,7 +7,9 @@
 //! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. It uses the connection
 //! of `database.sql()`, so it joins a transaction that is open there. `with_short_waits` shortens the relay's backoff.
 
+// Tests that the relay keeps its connection to a walsender that is too busy to reply.
 mod busy_walsender;
+// Tests that both protocols deliver the same records.
 mod differential;
 
 use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
@@ -76,6 +78,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
         let has_streamed =
             "SELECT stream_bytes > 0 AND spill_bytes = 0 FROM pg_stat_replication_slots";
         assert_eq!(sql.value(has_streamed).await.unwrap(), "t");
+        // Each earlier round has logged one fallback, and this round none so far.
         assert_eq!(relay.log().matches(FALLBACK_LOG_MESSAGE).count(), round);
 
         // A large transaction with an event causes a fallback, which ends once the slot has passed it.
@@ -107,6 +110,7 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
 
 async fn status_reports_spill_files_and_suggests_streaming(server: Server) {
     let (_postgres, database, settings) = start_server(server).await;
+    // The relay's role, which has the database's name, needs this privilege to list the spill files.
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
     let mut relay = start_relay_and_deliver_one_event(&database, &settings).await;
     let job = database.connect().await;

@@ -73,6 +73,7 @@ fn expected(incident: Incident) -> Expected {
         AllBrokersDown => Expected {
             tone: "bad",
             headline: "cannot connect to its broker",
+            // Kafka and RabbitMQ are each reported as a problem.
             problem_kinds: "sink_down sink_down",
             alerts: "BrokerUnreachable",
         },
@@ -157,6 +158,7 @@ async fn cause_and_resolve(cause_order: [Incident; 2], resolve_order: [Incident;
     let status = Relay::command(&fixture.settings, "status", &[]);
     let text = String::from_utf8_lossy(&status.stdout);
     let shows_slot_lag = text.contains("of WAL retained");
+    // For a set, the output has one line per shard, which says how far that shard is "behind".
     let shows_lag_of_both_shards = text.matches("behind").count() == 2;
     assert_eq!(status.status.code(), Some(1), "{status:?}");
     assert!(shows_slot_lag || shows_lag_of_both_shards, "{status:?}");

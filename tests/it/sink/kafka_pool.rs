@@ -91,6 +91,7 @@ async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
     let (_proxy, brokers) = distant_broker().await;
     // A compacted topic rejects a record with a null key, which the relay cannot know before it sends one.
     topics.create("order", 1, 1, &[("cleanup.policy", "compact")]).await;
+    // Each event is a batch of its own, so that the broker could reject the first one and still accept the later ones.
     let sink = json!({"kafka": {"brokers": brokers, "properties": {"batch.num.messages": 1}}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
     outbox.database.sql().run("ALTER TABLE outbox ADD record_key text DEFAULT 'k'").await;
@@ -176,7 +177,7 @@ async fn the_pool_falls_back_to_one_producer_at_a_connection_limit() {
     .await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_forced_resizes()).await;
 
-    // Once there are four producers, let only three connections be reopened.
+    // Once there are four producers, cut all connections with `reset`, and let only three be reopened.
     relay.wait_for_log(&["resized the producer pool", "\"to\":4"]).await;
     proxy.limit_connections(3);
     proxy.reset();

@@ -185,9 +185,11 @@ impl ParkedRecord {
             letter: letter.clone(),
         });
 
-        // With `letter` set, the event is a dead letter, and `attempts` counts only the attempts to reach its dead-letter destination.
-        // A new dead letter still has its key, or has no such attempt yet. It gets that destination and loses its key, so that the key's
-        // later events do not wait for it.
+        // If `letter` is set, the event is a dead letter that must still be sent to its dead-letter destination. When that is first
+        // recorded, the event gets this destination and loses its ordering key, so that the key's later events do not wait for it.
+        //
+        // It is the first time if the record still has its key. An event that never had a key is recognized by `attempts`, which starts
+        // again at 0 for a dead letter.
         let is_new_dead_letter = self.key.is_some() || *attempts == 0;
         if is_new_dead_letter && let Some(letter) = letter {
             self.key = None;
@@ -258,7 +260,7 @@ impl ParkedRecord {
     /// Returns whether the filter selects this event. The caller must check the filter's table.
     /// The filter's `to` names a sink or destination, and its `cause` is an error code.
     pub(super) fn is_selected(&self, filter: &ParkedFilter) -> bool {
-        // `held` only lists events in the relay's memory, and is not a condition.
+        // The filter's `held` concerns only events in the relay's memory, so it does not affect a stored record.
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let code = self.refusal.as_ref().and_then(|refusal| refusal.code.as_ref());
         let matches_key = |key: &String| {

@@ -57,8 +57,9 @@ pub(super) struct Poller {
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh_catalog: bool,
     pub(super) tables: PolledTables,
-    /// Whether the poller must end this session and request a new one. Before a table is read again from an earlier point, its parked
-    /// copies must be removed, and that happens only at the start of a session.
+    /// Whether the poller must end this session and request a new one. Before a table is read again from an earlier point, the parked
+    /// events that the read will repeat must be removed from the store, or older events would be queued behind them. That removal happens
+    /// only at the start of a session.
     pub(super) must_reopen: bool,
     pub(super) backfills: Backfills,
     /// The round in progress, if any.
@@ -93,6 +94,7 @@ impl Poller {
             server_run,
             Arc::clone(&wakeup.signal),
         );
+        // For each table, this recognizes the rows whose events were still parked when the session started.
         let kept_copies = std::mem::take(&mut polling.parked_digests);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
@@ -196,6 +198,7 @@ impl Poller {
         let may_read = self.advance_slot_creation(session).await?;
         if may_read {
             is_busy = self.advance_backfill(session).await?;
+            // A backfill that has pages to read gets a time slice, after which the other tables have their turn.
             let is_round_due = !is_busy || self.backfills.is_time_slice_over();
             // A relay whose source is its slot runs the poller only for backfills, and has no rounds.
             if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
@@ -258,6 +261,7 @@ impl Poller {
     async fn list_copies(&mut self, session: &SqlSession, table: &Table) -> Result<(), Failure> {
         let source = &self.polling.source;
         let state = &self.feed.ledger.state;
+        // `holder` identifies this session as the relay's owner, and has the queries on the relay's stored events.
         let holder = &self.feed.ledger.owner.holder;
         if self.tables_with_copies.is_none() {
             self.tables_with_copies = Some(holder.tables_with_stored_events(session).await?);
@@ -274,6 +278,7 @@ impl Poller {
         let mut copies = match polled.copies() {
             StoredCopies::Listed(_) => return Ok(()),
             StoredCopies::FoundAtStart(copies) => copies.clone(),
+            // Compare the stored events with the rows that are still to be read, which `pending_sql` selects.
             StoredCopies::Unlisted | StoredCopies::Outdated => {
                 holder
                     .find_copies(session, source, table, state.pending_sql(table).as_str())
@@ -329,13 +334,15 @@ impl Poller {
         };
         let Feed { ledger, confirmed, health, .. } = &mut self.feed;
         if has_failed {
+            // `ledger.position` is the end of the events that were sent. Half of the timeout is left for the write below.
             drop(timeout(CLOSE_TIMEOUT / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
         }
 
         ledger.confirm(*confirmed.borrow());
+        // Stop renewing the lease, so that the write below can release it.
         ledger.owner.end_renewal();
-        // Only this process knows which of its events the slot will stream again. If it is about to open the next session,
-        // it therefore keeps the lease for a moment, so that no standby takes over.
+        // A lease of zero lets a standby instance take over at once. But only this process remembers which polled events the slot will
+        // stream again, and so can omit those duplicates. If it is about to open the next session, it keeps the lease for a moment.
         ledger.owner.lease =
             if health.lock().needs_reopen { CLOSE_TIMEOUT } else { Duration::ZERO };
         ledger.write(&session).await

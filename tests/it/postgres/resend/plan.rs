@@ -113,6 +113,7 @@ async fn a_key_with_parked_events_is_reported_as_omitted(server: Server) {
         1,
         &["2 of 5 events", "1 key had parked"],
     );
+    // Without arguments, the command reports on the resend above. Without `--strict`, its omissions are no failure.
     assert_resend_exits(&fixture.settings, "", 0, &["2 of 5 events"]);
     assert_resend_exits(&fixture.settings, "--key b --strict", 0, &["2 of 2 events"]);
 }

@@ -6,7 +6,8 @@
 //!
 //! While the window is full and no destination accepts events, the relay's *lookahead* reads further in the WAL, and logs `reading
 //! ahead`. When it finds an event for another destination, it sends that event as a *probe*. If the probe succeeds, the relay parks
-//! the waiting events. `database.insert` takes an aggregate type, a key and the event's number.
+//! the waiting events. `database.insert` takes an aggregate type, a key and the event's number. `parked_numbers` lists the stored
+//! events that have a given state. `read_count(n)` waits until `n` messages have arrived in total.
 
 use serde_json::{Value, json};
 
@@ -218,6 +219,7 @@ impl RabbitFixture {
         let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
         let rabbit = Rabbit::create(version, name_hint);
+        // This creates one queue of this kind per aggregate type, and binds it to `EXCHANGE` with the type as the routing key.
         rabbit.create_layout(kind);
         let settings =
             Settings::rabbit(&database, &rabbit).with("sinks.tasks.rabbitmq.confirm_timeout", "2s");

@@ -4,6 +4,9 @@
 //! The relay sends each aggregate type to the topic of that name. `database.insert(aggregate_type, aggregate_id, N)` commits
 //! an event with the payload `{"n": N}`. `topics.create` takes a name, a partition count, a replication factor and topic
 //! settings. `machine.write` writes a file below `/etc/pgoutbox`.
+//!
+//! `machine.exit_errors` has the final error of each relay process that has failed. `wait_for_exit_error(n, text)` waits until there are
+//! more than `n` of those, and the latest contains `text`.
 
 use std::time::Duration;
 

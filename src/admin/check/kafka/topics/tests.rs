@@ -114,6 +114,7 @@ fn replication_settings_that_risk_durability_or_availability_are_reported() {
 
 #[test]
 fn short_time_limits_are_reported_unless_the_topic_uses_log_append_time() {
+    // A record carries its event's commit time, so a delayed event can violate these limits. `LogAppendTime` replaces that timestamp.
     assert!(only_problem(topic_with("retention.ms", "3600000")).contains("3600000 (1h)"));
     let before = only_problem(topic_with("message.timestamp.before.max.ms", "7200000"));
     assert!(before.contains("7200000 (2h): an event with an older commit time"));

@@ -48,6 +48,7 @@ impl Reader {
             }
             Message::Commit { end_lsn } => self.on_commit(end_lsn),
             Message::Relation(relation) => {
+                // The table or its publication may have changed, so this asks the tracker to check the catalog.
                 self.progress.on_relation(relation.id);
                 self.relations.on_relation_message(relation);
             }
@@ -71,6 +72,7 @@ impl Reader {
                 ));
             }
             Message::Streamed(message) => {
+                // `on_streamed` returns false while it needs a newer permit to judge the message, and is then called again.
                 self.wait_for_permit(|progress, now| progress.on_streamed(now, message))?;
             }
             Message::Other => {}
@@ -101,6 +103,7 @@ impl Reader {
     ) -> Result<(), Failure> {
         let shape = match self.relations.get(relation_id) {
             Some(TableKind::Outbox(shape)) => Arc::clone(shape),
+            // The routes need details of the columns, such as their precision, that only the catalog has.
             Some(TableKind::NeedsDeclarations(shape)) => {
                 let shape = self.load_declarations(shape)?;
                 self.relations.set_declared_shape(relation_id, Arc::clone(&shape));
@@ -156,7 +159,8 @@ impl Reader {
         match self.progress.on_insert(relation_id, event, open.transaction.commit_lsn) {
             Some(change) => self.queue_event(change)?,
             None => {
-                // The event is already skipped or a dead letter. It keeps its number, so that the later events keep theirs.
+                // The store already has this event as skipped or as a dead letter, so it is left out. It still uses up an ordinal, so that
+                // the transaction's later events keep their places.
                 self.transaction =
                     Some(OpenTransaction { ordinal: open.ordinal + 1, has_skipped: true, ..open });
             }
@@ -211,7 +215,7 @@ impl Reader {
         let lookup = async {
             let session = self.subscription.connect().await?;
             let source = &self.subscription.source;
-            // There is no such slot if the session stores no state.
+            // `checkpointed_slot` is the slot name under which the relay's state is stored, or `None` if the session stores no state.
             let stored = match self.subscription.checkpointed_slot() {
                 Some(slot) => StoredState::read(&session, slot).await?,
                 None => None,
@@ -309,7 +313,8 @@ impl Reader {
     pub(super) fn on_keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
         self.progress.on_keepalive(wal_end, self.transaction.is_some());
         if self.transaction.is_none() {
-            // The age of the last commit tells the reader whether the walsender is behind. An idle stream must not look like that.
+            // The reader takes an old last commit as a sign that the walsender is behind. Forget the commit, or an idle stream would
+            // seem to be lagging.
             self.last_commit_micros = None;
         }
         // Only note the request, and let the rate-limited status updates answer it. A server that is shutting down asks again as
