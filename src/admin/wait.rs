@@ -2,6 +2,8 @@
 //!
 //! The cutoff is the start of the command. The command polls the stored state and the slot, and never contacts the relay.
 //! An *obstacle* is a message that says what is not delivered yet. A problem that waiting cannot solve is a failure.
+//!
+//! After a timeout, [`diagnose`] checks the database and the sinks for the likely cause of the delay.
 
 mod diagnosis;
 
@@ -208,8 +210,9 @@ impl CommittedEvents {
 
             // A configured table that is missing may have been renamed, and may still have unprocessed rows.
             let missing_table = view.catalog.require_named(source).err().map(|it| it.to_string());
-            // The relay recovers an invalidated slot on its own if it is configured to, and no table prevents that. The database role
-            // is left empty, because it appears only in the description of such a table, which is discarded here.
+            // A lost slot is normally a failure. It is worth waiting, though, if the relay is configured to replace an invalidated slot
+            // itself, and no table prevents that. `first_table_obstacle` returns a message about such a table. The message is not shown
+            // here, so the name of the database role to mention in it is left empty.
             let will_recover = source.recovers_lost_slot
                 && recovery::is_invalidated(&view)
                 && recovery::first_table_obstacle(&view, "").is_none();
@@ -226,7 +229,8 @@ impl CommittedEvents {
             // Read the parked events after the progress. The progress covers an event only once it is delivered or
             // parked, so this order cannot miss one.
             let slot = &view.stored.row.slot;
-            // Only parked events of transactions before `xmax` count. If some events cannot be dated, the limit is the present.
+            // Only the parked events from before the cutoff matter: those of the transactions below the cutoff snapshot's `xmax`. If it is
+            // unknown when some events were written, the current snapshot is used instead, so that none of them is overlooked.
             let xmax = if has_undated_events(&view) {
                 Progress::now(session).await?.snapshot.xmax
             } else {
@@ -313,8 +317,11 @@ async fn check_settled(
         }
     }
 
-    // Check the rows that the relay reads from the tables instead of the slot. When it polls, that is all of them. Otherwise, it is
-    // those of a pinned table, and those of a table whose last backfill may have to run again to end each key on its newest event.
+    // The slot's position says nothing about rows that the relay reads directly from a table. Those rows are checked in three cases:
+    // - The relay polls, and so reads all tables that way.
+    // - The table is pinned, and waits for a backfill.
+    // - The table's last backfill may have to be repeated. That is necessary if the slot sends an older event of a backfilled key
+    //   afterwards, because consumers must get the key's newest event last.
     let is_read_from_table = |oid| {
         !is_streaming
             || state.pin_of(oid).is_some()

@@ -81,7 +81,7 @@ impl<'a> GroupRecords<'a> {
         })
     }
 
-    /// Returns the bucket's unread rows. In the background mode, it stops after the first page that has any.
+    /// Returns the bucket's unread rows. `AuditMode::Background`, the audit within a running relay, stops after the first page that has any.
     pub(super) async fn find_unread(
         &self,
         bucket: &StrayBucket,
@@ -129,8 +129,9 @@ impl<'a> GroupRecords<'a> {
         // A partition's floor is the offset up to which rows were consumed or skipped before the group began.
         let start = self.starts.get(&bucket.topic).filter(|start| offset > start.floor(partition));
         let Some((start, minute)) = start.zip(self.minute_of_bucket(bucket)) else {
-            // The topic has no start, the row is at or below the floor, or its bucket is not named after a minute. In each case, the row
-            // is excused only if it is in its expected bucket, because no consumer, earlier or current, looks for it anywhere else.
+            // The group has not begun to read the topic, the row is at or below the floor, or its bucket is not named after a minute.
+            // The relay's progress then says nothing about the row. A row in the bucket that its offset calls for is assumed to be found
+            // by whoever consumes the topic. No consumer looks in any other bucket, so a row there counts as unread unless it is logged.
             return is_in_expected_bucket(&config.buckets, &bucket.bucket, offset);
         };
 
@@ -152,8 +153,8 @@ impl<'a> GroupRecords<'a> {
     ) -> Result<HashSet<RowId>, Failure> {
         let mut ids = self.settled_strays.unrecorded(&settled_topic(bucket), minute, ids).await?;
         let Some((sent, _)) = self.shard(bucket) else { return Ok(ids) };
-        // The relay may have read the bucket under an earlier configuration. It then logged the rows under the bucket's
-        // minute, or under a minute close to their offsets.
+        // The relay may have read the bucket under an earlier configuration. The sent log is looked up by minute, so try each minute under
+        // which the relay could have logged the rows: the one in the bucket's name, that of the rows' offsets, and its two neighbors.
         for minute in
             self.minute_of_bucket(bucket).into_iter().chain([minute, minute - 1, minute + 1])
         {

@@ -45,7 +45,9 @@ impl Postgres {
 
         // This session has no replication connection.
         let walsender = None;
-        // `uncompared` has the tables for which the session could not determine which rows are already parked.
+        // A row that this session reads may already be parked, so the takeover compares each table with its parked events. `uncompared`
+        // has the outcome: `failures` lists the tables that could not be compared, and `kept_copies` recognizes the rows that stay parked.
+        // `session_start` is what the core must know before its first event, such as which parked events it must not retry yet.
         let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
             self.take_over_state(context, &session, action, walsender).await?;
         if action == SessionAction::Poll {
@@ -64,7 +66,7 @@ impl Postgres {
             application_name,
             source: config.source.clone(),
             overlap,
-            // The poller must omit the tables that could not be compared with their parked events, and the rows that stay parked.
+            // The poller omits these tables and rows, or it could send an event that is also sent from `pgoutbox.parked`.
             uncompared: uncompared.failures.clone(),
             parked_digests: std::mem::take(&mut uncompared.kept_copies),
         };
@@ -85,7 +87,8 @@ impl Postgres {
 /// Returns two values:
 ///
 /// 1. The position from which the session numbers its events. Rows that are read from a table have no LSN, but parked events are ordered by
-///    position. The numbers therefore follow the parked events that no slot will repeat, and precede the slot's next commit.
+///    position. The session therefore invents positions. They must sort after the events that are already parked and, in a backfill,
+///    before everything that the slot will stream afterwards, including the parked events that it streams again.
 /// 2. The LSN from which the slot will stream already parked events again. For `SessionAction::Poll`, no slot repeats anything, so this is
 ///    the highest possible LSN.
 async fn start_positions(
@@ -102,6 +105,8 @@ async fn start_positions(
         return Ok((start.into(), max_lsn));
     }
 
+    // In a backfill, `position` is where the slot resumes. The backfill's events all get the LSN one byte before it, and consecutive
+    // ordinals. If an earlier backfill has parked events at that LSN, `backfill_start` continues after their ordinals.
     let just_before_slot = Lsn::new(position.as_u64().saturating_sub(1));
     let last_parked = owner.holder.last_place(session, just_before_slot).await?;
     Ok((backfill_start(position, last_parked), position))

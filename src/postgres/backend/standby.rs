@@ -31,8 +31,8 @@ pub const SLOT_ACTIVE: &str = "55006";
 const WAL_SENDER_TIMEOUT_MS_SQL: &str = "\
 SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
 
-/// The connection for one wait, and the time at which the wait ends. That is when other long-lived connections would be renewed, after
-/// 60 s at most. Closing the connection then lets a smart shutdown of the server proceed.
+/// The connection for one wait, and the time at which the wait ends. An open connection would hold up a smart shutdown of the server, so
+/// a wait lasts only for the interval at which the relay renews its other connections, which is 60 s at most.
 struct StandbyWait {
     session: SqlSession,
     ends_at: Instant,
@@ -52,7 +52,7 @@ impl StandbyWait {
     }
 }
 
-/// The last known holder of the slot, and when its latest status update was first seen.
+/// The last known holder of the slot. `unchanged_since` is when this standby first saw the holder's latest status update.
 #[derive(Debug)]
 struct HolderObservation {
     /// This is `None` if the holder had just released the slot.

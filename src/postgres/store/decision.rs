@@ -71,8 +71,8 @@ pub async fn decide_start(
     })
 }
 
-/// Builds the failure for state that was copied or edited. `unprocessed` are the rows that `recover` would send, and
-/// `accepted` those that `recover --accept` would send.
+/// Builds the failure for state that was copied or edited. The operator has two ways to continue: `pgoutbox recover` distrusts the stored
+/// progress and sends the rows in `unprocessed`, whereas `recover --accept` keeps that progress and sends the rows in `accepted`.
 fn untrusted_state_failure(
     stored: &StoredState,
     unprocessed: &UnprocessedRows,

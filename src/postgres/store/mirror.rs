@@ -55,8 +55,8 @@ pub(super) fn mirrored_polling(state: &State) -> Option<String> {
     let pinned_snapshots: BTreeMap<_, _> =
         pinned.map(|entry| (entry.name.sql(), &entry.progress.snapshot)).collect();
 
-    // Pinned tables call for a backfill. Format 1 has only one, for all tables and by snapshot, so none is requested if any table
-    // is polled by its status column (`mark`) instead.
+    // A pinned table needs a backfill. Format 1 can describe only a single backfill, which covers all tables and selects their rows by a
+    // snapshot. That does not suit a table that is polled by its status column (`mark`), so no backfill is requested if there is such a table.
     let is_backfill = !pinned_snapshots.is_empty() && entries().all(|entry| entry.mark.is_none());
     let backfill = is_backfill.then(
         || json!({"is_copy": progress.snapshot.is_empty(), "from": progress.snapshot, "only": {}}),

@@ -74,6 +74,7 @@ impl Lookahead {
         }
     }
 
+    /// Whether the core should take more events from the source, which it should until one of the lookahead's limits is reached.
     pub(super) fn wants_changes(&self) -> bool {
         self.events_left > 0
             && self.seen_keys.len() < MAX_KEYS
@@ -200,8 +201,9 @@ fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> ProbeTarget {
 
 /// Whether the event can be sent without overtaking one that waits elsewhere in the core.
 ///
-/// Parking has a `blocking_group` for the event if its key or destination is blocked. In addition, an operator's resend
-/// briefly holds back new events, so that they follow the resent ones. No probe is sent while it holds any, of whatever key.
+/// Events wait in two places. The parker has the held and parked events, and `blocking_group` is `Some` if this event must queue behind
+/// some of them, because its key or destination is blocked. An operator's resend also holds back new events briefly, so that they follow
+/// the resent ones. No probe is sent while the resend holds any event, whatever its key.
 fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
     parker.blocking_group(event, place).is_none() && cx.resending.held_count() == 0
 }

@@ -25,7 +25,8 @@ const OUTAGE_EVENTS: usize = 16;
 /// Writes events during an outage, and checks that they arrive afterwards, most of them only once.
 pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
-    // The second sink has no route, but stays available. Without it, the outage would be total, and nothing would be parked.
+    // Keep a second sink in the configuration, which has no route but stays available. If all of its sinks were down, the relay would
+    // just wait for them, and park nothing.
     walk.relays[relay].keeps_unused_sink = true;
     walk.relays[relay].window = Some(WINDOW_EVENTS / usize::from(walk.relays[relay].shards));
     // This deploys the configuration, and delivers all earlier events, so that none is in flight when the outage begins.
@@ -40,7 +41,7 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     // Restore the default window in the configuration, but do not deploy it yet. A restart would discard any stale copies of the events
     // that the Kafka client still holds, and so hide the duplicates that this action looks for.
     walk.relays[relay].window = None;
-    // Each entry identifies an event of this relay, and gives the number of deliveries that it is allowed.
+    // Each entry is `((relay, event number), allowed deliveries)`. The check below fails if more than half of the events exceed that limit.
     let one_delivery_each =
         written.into_iter().map(|number| ((relay, number), 1)).collect::<Vec<_>>();
     walk.await_delivery()?;
@@ -69,6 +70,7 @@ fn park_and_skip(walk: &mut Walk, relay: usize, table: usize) -> Result<Vec<usiz
     for _ in 0..OUTAGE_EVENTS {
         walk.append(&mut batch, Some(table), Kind::Plain);
     }
+    // `commit` returns whether the transaction has committed.
     if !walk.commit(&batch)? {
         return Ok(Vec::new());
     }

@@ -1,6 +1,6 @@
 //! Derives from the stored state which rows of a table must have a receipt, as SQL conditions for the audit and
 //! retention. Those are the rows that a shard of the relay has processed, unless they are exempt or precede the receipt
-//! horizon.
+//! horizon, the point since which the relay has stored receipts for the table.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub struct Expectation {
     /// The slots of all shards, under which the relay's parked events are stored.
     pub(super) slots: Vec<String>,
     shards: Vec<ShardRows>,
-    /// No row created before this time needs a receipt; `None` if no row does.
+    /// The earliest creation time of a row that can need a receipt, or `None` if no row needs one.
     pub receipts_needed_since: Option<Timestamp>,
 }
 
@@ -111,8 +111,11 @@ impl Expectation {
 
     /// Returns whether a row with this creation time no longer needs a receipt in `later`, a newer version of the stored state.
     ///
-    /// That is so if the receipt horizon has advanced past the row. It is also so if the row's event was parked, and the receipt of its
-    /// final outcome could not be stored. The table's entry in the state then has an exemption for parked events with that creation time.
+    /// There are two possible causes:
+    ///
+    /// - The receipt horizon has advanced past the row.
+    /// - The row's event was parked, and its receipt could not be stored when it was finally delivered or given up. The relay has then
+    ///   stored an exemption that covers the event's creation time, which `covers_parked` tests.
     pub(super) fn has_become_exempt(&self, later: &State, created: Timestamp) -> bool {
         let Some(column) = self.table.creation_time() else { return false };
         self.shards.iter().any(|shard| {

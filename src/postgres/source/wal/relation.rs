@@ -120,6 +120,7 @@ impl Relations {
     /// Classifies a [`TableKind::Unidentified`] relation by the result of its catalog lookup.
     pub(super) fn apply_lookup(&mut self, relation: Relation, lookup_result: UnconfiguredTable) {
         let kind = match lookup_result {
+            // The relation belongs to the configured table `root`. Record that, and classify it again.
             UnconfiguredTable::PartOf(root) => {
                 self.partitions.insert(table_name(&relation), root);
                 self.on_relation_message(relation);

@@ -5,7 +5,8 @@
 //! checks the stored state again, because another `reshard` may run at the same time.
 //!
 //! A [`RelayView`] is a relay's state together with the catalog of its tables. A [`StateTransaction`] locks one relay's
-//! state, and `commit_without_saving` commits its other statements without writing a new state.
+//! state, and `commit_without_saving` commits its other statements without writing a new state. In the state, the `checkpoint` says how and
+//! how far the relay has read, and the `registry` has an entry per table and the relay's *membership* in its set of shards.
 
 use crate::config::{PostgresConfig, Shard, SourceMode};
 use crate::postgres::client::SqlSession;
@@ -39,7 +40,8 @@ pub async fn restart_pending(
         state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
-    // This keeps any running session from writing the state, and records the server's identity, by which a copy is recognized later.
+    // Taking ownership keeps any running session from writing the state. It also records the server's identity, so that the relay will
+    // notice if the state is later restored into a copy of the database.
     transaction.take_ownership(&mut state, catalog).await?;
     transaction.commit(&state).await
 }
@@ -47,6 +49,7 @@ pub async fn restart_pending(
 /// Whether a pending shard can take over: nothing has happened to its tables or its slot since it was prepared.
 pub fn is_prepared(source: &PostgresConfig, view: &RelayView) -> bool {
     let state = &view.state;
+    // The shard must have been prepared for the mode that is configured now: with a slot for WAL mode, and without one for polling.
     let has_source = match state.checkpoint.source {
         Source::Slot => source.mode == SourceMode::Wal && view.has_usable_slot(),
         Source::Tables => source.mode == SourceMode::Table,

@@ -55,7 +55,8 @@ impl ReceiptHorizon {
 }
 
 impl State {
-    /// Records the start of a session that stores receipts. `timeline` is that of its slot, if it has one.
+    /// Records the start of a session that stores receipts. `now` has the server's current transaction ID and time, and `timeline` is that
+    /// of the session's slot, if it has one.
     ///
     /// After a failover, the slot may have passed events whose receipts the promoted standby never received. Receipts are written
     /// before the progress, so a row that is processed according to that server's state has its receipt there. Only the unprocessed
@@ -66,6 +67,7 @@ impl State {
         timeline: Option<u32>,
         catalog: &Catalog,
     ) {
+        // A changed timeline means a failover. The sabotage `KeepHorizon` ignores it, so that no rows become exempt.
         let has_failed_over = |period: &ReceiptPeriod| {
             period.timeline.zip(timeline).is_some_and(|(before, now)| before != now)
                 && !sabotage::active(Fault::KeepHorizon)
@@ -73,7 +75,7 @@ impl State {
         if self.registry.receipts.as_ref().is_some_and(has_failed_over) {
             self.exempt_unprocessed(ReceiptLoss::at(LossCause::Failover, now.time));
         }
-        // Every exemption that has no upper bound yet ends here.
+        // An exemption stays open-ended for as long as receipts may be lost. This session stores them again, so all such exemptions end now.
         self.close_exemptions(now);
 
         let new_period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
@@ -106,8 +108,10 @@ impl State {
         }
     }
 
-    /// Remembers the OID and name of a table whose entry is about to be removed. The audit accepts the receipts of an unknown table
-    /// for any table, in case of a rename and a restore. Without this record, it would do so with the removed table's receipts.
+    /// Remembers the OID and name of a table whose entry is about to be removed, so that its receipts are not credited to other tables.
+    ///
+    /// A receipt names its table by OID and name, but a restore changes the OID and a rename changes the name. If the audit knows neither,
+    /// it therefore lets the receipt match a row of any table. This record keeps the removed table known.
     pub fn retire_table(&mut self, oid: u32) {
         if let Some(entry) = self.entry(oid)
             && self.registry.receipts.is_some()

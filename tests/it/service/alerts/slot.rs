@@ -3,6 +3,9 @@
 //! An `AlertWatcher` runs an Alertmanager, and waits for an alert with a given name and words in its annotations. A rule
 //! is a metric's name and the options that override its defaults. The relay's slot, publication and role all have the
 //! name of the test's database.
+//!
+//! Unless a rule has a `name`, its alert keeps the name of the built-in rule that it overrides, such as `PgoutboxSlotInactive` for
+//! `slot_active`. The values of `slot_wal_status` ascend from `reserved` through `extended` and `unreserved` to `lost`.
 
 use std::process::Stdio;
 
@@ -112,8 +115,8 @@ async fn wal_retention_alerts_name_the_open_transaction(server: Server) {
     let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
     // The thresholds are easy to cross. About 100 MB of retained WAL leaves less than 1950 MiB of the 2 GB limit, and almost any
-    // growth forecasts an exhaustion within 998 hours. That forecast has a warning and a critical rule, whose alert ends in
-    // `Imminent`.
+    // growth forecasts an exhaustion within 998 hours. That forecast has two rules: the warning raises `PgoutboxSlotExhaustion`, and
+    // the critical rule raises `PgoutboxSlotExhaustionImminent`.
     let rules = [
         ("slot_wal_status", json!({"above": "reserved"})),
         ("slot_safe_wal_bytes", json!({"below": "1950MiB", "name": "RoomForWal"})),

@@ -109,7 +109,7 @@ pub(super) fn api_key(mut request: &[u8]) -> i16 {
     request.get_i16()
 }
 
-/// Sets the base offset of a Produce response to -1.
+/// Sets the base offset of a Produce response to -1, which means that the offsets of the records are unknown.
 pub(super) fn hide_base_offset(response: &mut [u8]) {
     // The response ends with the base offset, the log append time, the log start offset and the throttle time.
     let start = response.len() - 3 * size_of::<i64>() - size_of::<i32>();

@@ -44,6 +44,7 @@ async fn a_missing_exchange_blocks_only_its_own_events(version: RabbitVersion) {
     // The five other events arrive, but the fourth transaction stays unconfirmed.
     let mut reader = RabbitReader::new(&fixture.rabbit, &["order"]).await;
     reader.read_until("its neighbours", |read| deduplicated(read).len() >= 5).await;
+    // `commit_end_lsns` has the end of each transaction in commit order, so index 3 belongs to event 4.
     let end = database.commit_end_lsns().await[3];
     assert!(database.confirmed().await.unwrap() < end);
 
