@@ -2,7 +2,7 @@
 //! and scans use this.
 //!
 //! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
-//! Its *token* is Cassandra's hash of its partition key. A range of either excludes its start and includes its end.
+//! Its *token* is Cassandra's hash of its partition key. A range of tokens or of offsets excludes its start and includes its end.
 //!
 //! Cassandra aborts a read at 100,000 tombstones, and even `SELECT DISTINCT` reads across them. So a query that fails is
 //! split by token, and then by offset, because a single bucket can have more tombstones than that.
@@ -137,13 +137,14 @@ impl<'a> Listing<'a> {
         // A page of rows is returned at once. Otherwise the current region leaves the stack, and `replacements` take its place.
         let replacements = match pages.next().await {
             Ok(Some(rows)) => {
+                // A successful read resets the count of timeouts.
                 self.splitter = ReadSplitter::default();
                 return Ok(Some(rows.iter().filter_map(|row| decode_head(outbox, row)).collect()));
             }
             Ok(None) => Vec::new(),
             Err(failure) if is_invalid_statement(&failure) && region.offsets != ALL_OFFSETS => {
-                // The server forbids `ALLOW FILTERING`. Merge the regions that differ only in their offsets, and list
-                // this token range without a filter.
+                // The server forbids `ALLOW FILTERING`, so list this token range again without limiting the offsets. That also covers
+                // any other regions with the same tokens, which an earlier split by offset has left on the stack, so they are removed.
                 self.may_filter = false;
                 self.regions.dedup_by_key(|it| it.tokens);
                 vec![Region { offsets: ALL_OFFSETS, ..region }]

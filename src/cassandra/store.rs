@@ -9,8 +9,8 @@
 //! | `unread` | The last audit's list of Cassandra partitions with rows that the relay does not read |
 //! | `requests` | The resends and searches for late inserts that a relay is asked to run |
 //! | `sent` | The IDs of the settled rows, in `pgoutbox_sent` |
-//! | `locks` | The application's table of consumer locks and committed offsets |
-//! | `handover` | The data that a new group needs to resume safely from those offsets |
+//! | `locks` | The table in which the application's own consumers, and the relay that replaces them, lock partitions and commit offsets |
+//! | `handover` | Which outbox table those offsets refer to and how far it was swept, so that a new relay can resume from them |
 //! | `parked` | Parked events |
 
 pub mod table;

@@ -152,6 +152,7 @@ impl AuditArgs {
         let mut lines = vec![StatusLine::new("compared", counted(compared, "published row"))];
         lines.extend(rows.iter().take(MAX_PRINTED_ENTRIES).map(line));
         if rows.len() > MAX_PRINTED_ENTRIES {
+            // The empty label makes this line continue the list above it.
             lines.push(StatusLine::new(
                 "",
                 format!("and {} more; --json lists all", rows.len() - MAX_PRINTED_ENTRIES),
@@ -197,6 +198,7 @@ impl AuditArgs {
 
         for _ in 0..MAX_RECEIPT_CHECKS {
             let still_unaccounted = audit.recheck_unaccounted().await?.len();
+            // Once only the unselected rows are still listed, every resent row has its receipt.
             if still_unaccounted <= unselected_count {
                 break;
             }

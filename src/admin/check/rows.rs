@@ -38,8 +38,9 @@ const MAX_RECENT_TABLES: usize = 10;
 
 pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
     let mut sample = RowSample::default();
-    // The tables' columns are needed only to refine the warnings about routes that split an ordering key. So the routes are
-    // first checked without any columns, and the columns are read only if that gives a warning.
+    // `check` warns of routes that *split* an ordering key: they send its events to several destinations, and so lose their order. The
+    // tables' shapes only refine those warnings. So the routes are first checked without shapes, which are read only if that gives a
+    // warning.
     let known_shapes = &[];
     let has_order_warnings = !split_key_warnings(&config.to_generic(), known_shapes).is_empty();
     if has_order_warnings {
@@ -71,6 +72,7 @@ async fn read_recent_rows(
             // `PageQuery` reads a batch of rows within a byte limit, and needs a distinct number for each row. A random number
             // below 10^15 is practically unique, whereas numbering the rows in order would sort the whole table.
             let sort_key = "(random() * 1e15)::bigint";
+            // The query can also select a text by which the caller recognizes each row later, which a sample does not need.
             let row_identity = None;
             let rows = format!(
                 "{} {order_by} LIMIT {MAX_RECENT_ROWS}",
@@ -82,7 +84,7 @@ async fn read_recent_rows(
                 max_event_bytes: source.limits.max_event_size,
             };
             let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
-            // Given the identity of the running server, the read would fail after a restart. A sample does not need that check.
+            // `read` can verify that the server has not restarted since the caller identified it. A sample needs no such check.
             let server_run = None;
             PageQuery { statement_limits, ..PageQuery::new(rows) }
                 .read(session, table, server_run, limits)

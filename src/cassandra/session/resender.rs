@@ -3,8 +3,9 @@
 //! It scans one topic at a time with a second cursor, until that reaches the *live* cursor, which reads the new rows. The
 //! selected rows join the relay's stream through the [`Feed`], or go to another destination through the [`Redirect`].
 //!
-//! A key is *started* by its first selected row, and its later rows then follow, even if the resend is canceled. After a
-//! restart, the scan therefore repeats from the request's start, without sending, to learn which keys it had started.
+//! A key is *started* when the request first selects one of its rows. Its later rows are then resent too, even if the resend is canceled,
+//! so that consumers get the key's newest event last. The started keys are kept only in memory. After a restart, the scan therefore
+//! repeats from the request's start, without sending, to find them again.
 //!
 //! The *feed* is the session's channel to the relay, together with the outbox, the live cursors and the progress to store.
 //! A *chunk* is the rows that one step of the scan returns.
@@ -138,6 +139,7 @@ impl Resender {
             let header =
                 pairs::encode(&[(RESENT_HEADER, Some(request.asked_at.to_string().as_bytes()))]);
             let rows_with_header = rows.iter().map(|row| (row, Some(&*header))).collect();
+            // `send` returns how many rows it has passed to the relay.
             state.sent += feed.send(topic, rows_with_header).await;
             queue_resend_progress(feed, state);
         }
@@ -165,7 +167,7 @@ impl Resender {
         // This is `None` before the topic's first chunk. After a restart, it is ahead of the scan.
         let sent_up_to = state.current.as_ref().map(|(_, cursor)| *cursor);
         if request.is_canceled && state.canceled_at.is_none() {
-            // No key is started after this cursor.
+            // `canceled_at` is not a time, but the cursor that the resend had reached. No key is started after that cursor.
             state.canceled_at = Some(sent_up_to.unwrap_or_default());
         }
 
@@ -186,6 +188,7 @@ impl Resender {
 
         let may_start_key = state.canceled_at.is_none_or(|end| scanned_up_to < end);
         let has_reached_live_cursor = scanned_up_to >= feed.cursor(topic);
+        // The selection is exhausted if no later row can be resent, either on its own or because its key was started.
         if has_reached_live_cursor || selection.is_exhausted(request, scanned_up_to, may_start_key)
         {
             state.done.push(topic.to_owned());

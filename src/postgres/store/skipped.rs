@@ -1,5 +1,8 @@
 //! Tells the operator about *skipped* rows: those that become processed without being sent, such as the existing rows of a
 //! table that `init` adds. The notice counts them, and has the `recover` or `resend` commands that would send them after all.
+//!
+//! `pgoutbox recover` makes the relay backfill rows: all of them with `--all`, which `--where` can limit, or those that were committed
+//! after a snapshot with `--from`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,7 +66,8 @@ struct SkipCount {
 
 impl SkipNotice {
     /// Counts the `skipped` rows and builds the notice, or returns `None` if there are none. `reason` is appended to the words
-    /// "treated as already sent". Call it outside a transaction, because a failed count is tolerated here, but would abort that.
+    /// "treated as already sent". This function tolerates a failed count. It must be called outside a transaction, which such a
+    /// failure would abort.
     pub async fn count(
         session: &SqlSession,
         source: &PostgresConfig,

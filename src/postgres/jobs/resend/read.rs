@@ -37,8 +37,9 @@ impl ResendTable {
         let qualified_ids = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
         let id = escape_identifier(&table.id_column);
         let position = format!("array_position({qualified_ids}, concat({key}, ':', {id}))");
-        // `select_rows_sql` selects the table's columns and two more values: a sort key, and an arbitrary text. The polling code
-        // names these `place` and `identity`. Here, they carry the position in `wanted` and the place within the key.
+        // `select_rows_sql` selects the table's columns and two more values, which become fields of each row of the page:
+        // - The page's sort key becomes `row.place`. Despite that name, it is the row's position in `wanted` here.
+        // - An arbitrary text becomes `row.identity`. Here, it carries the row's place within its key.
         let place_as_text = format!("{place}::text");
         let sql = format!(
             "{} WHERE {} AND {position} IS NOT NULL",
@@ -80,9 +81,9 @@ impl ResendTable {
             });
         }
 
-        // Several rows of a key can share an ID. The one at the listed place is used, or else the newest. A row that matches by place
-        // is removed, so that the next entry with this ID gets another row. The last candidate always stays, because a further entry
-        // with this ID would otherwise find no row and be reported as deleted.
+        // Pair each wanted row with a row that was read. Usually there is one candidate, but several rows of a key can share an ID.
+        // The candidate at the listed place is then preferred, and is removed so that it is not used twice. Without such a candidate, the
+        // newest is used. The last candidate is never removed, or a further wanted row with this ID would be reported as deleted.
         let take_match = |row: &ResendRow| {
             let candidates = found.get_mut(&(row.key, row.id.clone()))?;
             match candidates.iter().position(|it| it.place == row.place) {

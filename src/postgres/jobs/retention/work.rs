@@ -5,9 +5,12 @@
 //! or the whole table, by scanning it in ranges of blocks. A sweep either deletes rows, or only counts them to find out
 //! whether their partition can be dropped. Finally, the pass reports why any expired rows were kept.
 //!
-//! An expired row is kept if a relay, a parked event or a resend still *needs* it, or if it has an *other status*, which is
-//! neither the configured `unsent` nor `sent`. It is also kept if it is *unaccounted*, which means processed without a
-//! receipt, or *uncompared*, which means not yet compared with the receipts.
+//! An expired row is kept in these cases:
+//!
+//! - It is *needed*: a relay has not processed it, a parked event must read its oversized values from it, or a resend is running.
+//! - It has an *other status*. The configuration names the status column's values for a new row (`unsent`) and a delivered one (`sent`).
+//!   A row to which the application has given a third value is not known to have been delivered.
+//! - It is *unaccounted*, which means processed without a receipt, or *uncompared*, which means not yet compared with the receipts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -111,6 +114,7 @@ impl Cleaning {
 
         let name = &table.table.name;
         let planned: Vec<_> = match table.method {
+            // The extension pg_partman manages this table, so the relay removes nothing.
             CleaningMethod::Partman => Vec::new(),
             CleaningMethod::DropDailyPartitions => {
                 let partitions =
@@ -186,7 +190,8 @@ impl Cleaning {
 
         if !part.sweep.is_over() {
             let deletes_rows = part.partition_to_drop.is_none() && !self.is_dry_run;
-            // With a guard, the sweep deletes rows while that SQL condition holds. Without one, it only counts them.
+            // With a guard, the sweep deletes rows while that SQL condition holds. Without one, it only counts them. Its step returns
+            // `None` if the guard no longer holds, or if another process is cleaning the table.
             let delete_guard = deletes_rows.then_some(&*self.is_current);
             let Some(found) = part.sweep.step(session, delete_guard).await? else {
                 return self.restart_if_stale(session).await;
@@ -256,9 +261,14 @@ impl Cleaning {
             return Ok(());
         }
 
-        // Rows may have arrived since the sweep, so the SQL function locks the partition and checks it again. It gets each reader's
-        // snapshot, which sees the rows that the reader has processed, and the IDs of the rows that parked events need. The typed
-        // NULL selects the overload for this table. The `WHERE` clause prevents the call if `readers` is outdated or a resend runs.
+        // Rows may have arrived since the sweep, so the SQL function locks the partition and checks it again. Its arguments are:
+        // 1. a NULL of the table's row type, which selects the function's overload for this table;
+        // 2. the partition's name;
+        // 3. each reader's snapshot, which sees the rows that the reader has processed;
+        // 4. the IDs of the rows that parked events need.
+        //
+        // The `WHERE` clause prevents the call if `readers` is outdated or a resend runs. The commit need not be durable, because the next
+        // pass repeats a drop that a crash has undone.
         let snapshots: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
         let table = &self.table.table.name;
         let sql = format!(

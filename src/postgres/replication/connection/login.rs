@@ -47,8 +47,8 @@ impl Connection {
         parameters: (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // If the TLS handshake failed, the transport was already reopened without TLS. This login is then the second and last attempt.
-        // `fallback` keeps the first attempt's failure, so that the error can be chosen from both.
+        // `transport.fallback` is set if the TLS handshake has failed, and the transport was reopened without TLS. This login is then the
+        // second and last attempt. If it fails too, `failure_to_report` decides what to report of the two failures.
         if let Some(fallback) = self.transport.fallback.take() {
             let second_attempt = self.start_up(&fallback.settings, parameters, deadline);
             return second_attempt.map_err(|failure| fallback.failure_to_report(failure));
@@ -60,7 +60,7 @@ impl Connection {
         let fallback = Fallback::after_login(settings, used_tls, failure)?;
         let second_attempt =
             open::open_without_fallback(&fallback.settings, deadline).and_then(|transport| {
-                // The inner error is a failed TLS handshake.
+                // `transport` is itself a `Result`, whose error is a failed TLS handshake.
                 self.transport = transport?;
                 self.inbound.clear();
                 self.start_up(&fallback.settings, parameters, deadline)

@@ -42,10 +42,12 @@ pub async fn stored_identities<'a>(
     let condition = match places {
         None => format!("slot = ANY ({slots})"),
         Some(places) => {
+            // A place consists of a commit LSN, here called its position, and the event's ordinal within that transaction.
             let (positions, ordinals) = place_arrays(places);
             // This formats an array literal, such as `'{0/10,0/28}'`.
             let positions = literal(&format!("{{{}}}", positions.join(",")));
-            // This subquery finds the rows of one slot at one place. Its arguments are aliases in the query below.
+            // The condition pairs each slot (`relay.slot`) with each place (`place`). For each pair, this subquery looks the rows up in the
+            // primary key. The outer query then fetches them by their `ctid`.
             let rows_at_place = rows_at_place_sql("relay.slot", "place");
             format!(
                 "ctid = ANY (ARRAY(

@@ -69,7 +69,7 @@ fn grouping_by_lane_keeps_the_order_within_each() {
     for id in 0..60 {
         order.push(id, if id % 2 == 0 { OTHER_LANE } else { LANE }, OPEN, now);
     }
-    // A lane that batching delays goes last.
+    // Grouping puts a lane last if its events are being delayed to form a larger batch. That is `LANE`, which has the odd events.
     let is_delayed = |lane: Lane| lane == LANE;
     order.group_ready_by_lane(is_delayed);
     let grouped: Vec<u64> = (0..60).step_by(2).chain((1..60).step_by(2)).collect();
@@ -262,7 +262,7 @@ fn a_window_reservation_is_freed_when_its_last_event_is_settled() {
 fn reports_about_an_earlier_session_are_ignored() {
     let (mut order, now) = slow_start_queue();
     let earlier = order.push(3, LANE, OPEN, now);
-    // The sink's pace carries over into the next session, where events 3 and 4 are sent one at a time.
+    // The pace `OneByOne` survives `clear`, so the next session sends its events 3 and 4 one at a time.
     order.reset(Pace::OneByOne, now);
     // Clearing the queue ends the session. Delivery IDs are not reused, so event 3 gets the ID 1 next.
     order.clear();

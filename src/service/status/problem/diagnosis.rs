@@ -89,6 +89,7 @@ impl<'a> Diagnosis<'a> {
 
         let runbook = alert.runbook_url.as_ref().map(|url| format!("see {url}"));
         let fix = alert.fix.clone().or(runbook);
+        // The alert becomes a problem of its own. `relation.effect` is a text that says what it means for delivery.
         let problem = Problem::new(Kind::Alert, severity, condition, relation.effect).with_fix(fix);
         self.problems.push(Problem {
             subject,
@@ -104,7 +105,7 @@ impl<'a> Diagnosis<'a> {
         // Any problem that delays delivery, such as a halt or a sink's outage, also holds back the confirmed position.
         let delays = self.related_problems(metric, Relation::DELAY.causes);
         let mut on_server = Vec::from_iter(latent::awaited_standby(self.monitor));
-        // An open transaction explains the slot's lag only if it is at least as old as that lag.
+        // The transactions are sorted by age. The oldest explains the slot's lag only if it is at least as old as that lag.
         if let Some(oldest) = self.monitor.holding.first()
             && self.monitor.lag.lag_seconds.is_none_or(|lag| oldest.age_seconds >= lag)
         {

@@ -3,7 +3,7 @@
 //! pgoutbox recognizes a provider by its characteristic settings and roles, which these tests add to an ordinary server.
 //!
 //! The helpers `init` and `check` run those commands. `wait_for_warning` repeats `check` until a warning has all the given words, and
-//! returns its fix. The relay's role has the name of the test's database.
+//! returns its fix. The relay's role has the name of the test's database. `postgres.stop` takes the shutdown mode of `pg_ctl`.
 
 use super::*;
 

@@ -1,11 +1,15 @@
 //! Tests an upgrade, a schema migration, a rollback and a second upgrade with the real released binaries, while writers
 //! keep committing. The submodules test further scenarios.
 //!
-//! A [`Deployment`] has the database and topics on which the released and the current binary take turns. Its *seed* is a
-//! fixed set of initial events, including shipments for a resend. `Deployment::workload` takes a number of transactions.
+//! A [`Deployment`] has the database and topics on which the released and the current binary take turns. `install_release` sets it up with
+//! the released binary, and returns that running relay once it has processed the *seed*, a fixed set of initial events. Two kinds of
+//! events in the seed leave unfinished work for the upgrade:
 //!
-//! The seed also has payments, which Kafka rejects and the relay parks. `drain_parked_and_resend` makes Kafka accept them,
-//! and waits for them and for the end of the resend. `migrate` runs the current binary's `init`.
+//! - Shipments are delivered. `stop_release_during_resend` starts to resend them, and stops the relay midway.
+//! - Payments are rejected by Kafka, and parked.
+//!
+//! `drain_parked_and_resend` makes Kafka accept the payments, and waits for them and for the end of the resend. `migrate` runs the current
+//! binary's `init`. `Deployment::workload` takes a number of transactions.
 
 /// Defines one test for each scenario function and source mode.
 ///
@@ -62,7 +66,7 @@ fn assert_audit_passes(deployment: &Deployment) {
 }
 
 async fn upgrade_and_roll_back(release: Release, mode: Mode) {
-    // The first release requires `wal_level = logical`, which the newest server does not set.
+    // The first release of pgoutbox requires `wal_level = logical`. The newest PostgreSQL test server runs without that, so use the oldest.
     let deployment = Deployment::new(Server::Oldest, release, mode).await;
     let database = &deployment.database;
     let relay = deployment.install_release().await;
@@ -101,7 +105,8 @@ async fn upgrade_and_roll_back(release: Release, mode: Mode) {
     let relay = deployment.start_current().await;
     deployment.drain_parked_and_resend().await;
     history.merge(load.stop().await);
-    // Every event must have arrived in order. The rollback may cause a backfill, so duplicates may differ in their timestamps.
+    // Every event must have arrived in order. The rollback may cause a backfill, which does not know the rows' commit times. A duplicate's
+    // timestamp may therefore differ from that of its original.
     deployment.assert_delivered_with_backfill(&history);
     if release.parks_and_resends() {
         assert_eq!(deployment.resent_shipments().await.len(), SEEDED_SHIPMENTS);

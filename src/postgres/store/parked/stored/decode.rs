@@ -54,6 +54,7 @@ impl<'a> StoredEvent<'a> {
     pub fn decode(columns: &mut ColumnReader<'a>) -> Result<Self, StoredRowError> {
         Ok(Self {
             commit_lsn: Lsn::new(columns.read::<PgLsn>("commit_lsn")?.into()),
+            // This is the event's number within its transaction.
             ordinal: columns.read::<i64>("ordinal")?.try_into()?,
             id: Cow::Borrowed(columns.read("id")?),
             fate: ParkedState::deserialize(StrDeserializer::<VariantError>::new(
@@ -76,6 +77,7 @@ impl<'a> StoredEvent<'a> {
                 .read::<Option<_>>("column_lengths")?
                 .map(lengths_as_u32)
                 .transpose()?,
+            // This says whether `column_values` use escapes, which are needed for bytes that a text column cannot hold.
             is_escaped: columns.read("is_escaped")?,
             size: columns.read::<i64>("size")?.try_into()?,
         })
