@@ -81,7 +81,7 @@ impl<'a> GroupRecords<'a> {
         })
     }
 
-    /// Returns the bucket's unread rows. `AuditMode::Background`, the audit within a running relay, stops after the first page that has any.
+    /// Returns the bucket's unread rows. To limit the load on the cluster, a background audit stops after the first page that has any.
     pub(super) async fn find_unread(
         &self,
         bucket: &StrayBucket,

@@ -40,9 +40,10 @@ pub(super) fn mirrored_fingerprints(state: &State) -> BTreeMap<String, String> {
     mirrored.collect()
 }
 
-/// Returns format 1's polling state as JSON, or `None` if the relay streams. Its main keys are:
+/// Returns format 1's polling state as JSON, or `None` if the relay streams. Its keys are:
 ///
 /// - `lsn`: the position after the current one, from which the earlier release numbers its events;
+/// - `rows`: how many events are already numbered at that position, which is none;
 /// - `held`: the snapshot of each pinned table, by its SQL name;
 /// - `once`: a backfill that starts at the snapshot `from`. `is_copy` says that it reads all existing rows. `only` can
 ///   limit the rows with an SQL condition per table, and is left empty.
@@ -56,7 +57,7 @@ pub(super) fn mirrored_polling(state: &State) -> Option<String> {
         pinned.map(|entry| (entry.name.sql(), &entry.progress.snapshot)).collect();
 
     // A pinned table needs a backfill. Format 1 can describe only a single backfill, which covers all tables and selects their rows by a
-    // snapshot. That does not suit a table that is polled by its status column (`mark`), so no backfill is requested if there is such a table.
+    // snapshot. That does not suit a table that is polled by its status column (`mark`), so with such a table, none is requested.
     let is_backfill = !pinned_snapshots.is_empty() && entries().all(|entry| entry.mark.is_none());
     let backfill = is_backfill.then(
         || json!({"is_copy": progress.snapshot.is_empty(), "from": progress.snapshot, "only": {}}),

@@ -75,7 +75,7 @@ impl State {
         if self.registry.receipts.as_ref().is_some_and(has_failed_over) {
             self.exempt_unprocessed(ReceiptLoss::at(LossCause::Failover, now.time));
         }
-        // An exemption stays open-ended for as long as receipts may be lost. This session stores them again, so all such exemptions end now.
+        // An exemption stays open-ended while receipts may be lost. This session stores them again, so all such exemptions end now.
         self.close_exemptions(now);
 
         let new_period = ReceiptPeriod { horizon: now, timeline, expired_before: None };
