@@ -7,6 +7,9 @@
 //!
 //! Deleting row by row would leave a tombstone for each, and Cassandra aborts a read that meets too many. So this module deletes only
 //! whole buckets or ranges of offsets, which every consumer has already passed. Minutes are counted from the Unix epoch.
+//!
+//! The submodule `consumers` determines which rows each consumer of a topic still needs. A [`RetentionHold`] says who holds how many
+//! old rows back from deletion, and gives the fix.
 
 mod consumers;
 
@@ -57,6 +60,7 @@ pub async fn clean(
     let outbox = &connected.outbox;
     let began = Timestamp::now();
     let end_minute = minute_of(ago(keep));
+    // This selects all of the outbox's partitions for a scan.
     let partitions = whole_partitions(0..outbox.config.partitions);
     let mut reports = Vec::new();
     for topic in &outbox.config.topics {
@@ -130,6 +134,7 @@ async fn scan_minute(
         consumers.count_needed_rows(&chunk).await?;
         rows += chunk.rows.len() as u64;
         for Row { id, bucket, .. } in &chunk.rows {
+            // An offset from another minute is not enough to make a row stray, because one bucket name can serve several minutes.
             if minute_of(id.offset.time()) != minute
                 && !is_in_expected_bucket(&outbox.config.buckets, &bucket.name, id.offset)
             {

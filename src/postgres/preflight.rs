@@ -1,6 +1,17 @@
 //! Checks PostgreSQL before a relay starts: the server, the tables, the publication, the slot and the stored state.
 //!
 //! `run` does not start while a finding is an error. `check` reports the same findings, and adds further checks.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `danger` | Describes the conditions that endanger a slot, or the server because of the slot |
+//! | `recovery` | Replaces an invalidated slot, for `on_slot_lost: recover` |
+//! | `server` | Checks the server's version, that it is a primary, and its replication settings |
+//! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
+//! | `large_object` | Warns about payload columns that only refer to large objects |
+//! | `slot` | Checks the slot and the stored state, and decides from them whether and how the relay can start |
+//! | `polling` | Checks the privileges, indexes, ordering and stored state that polling needs |
+//! | `publication_need` | Determines whether a trial must create or extend its publication, and whether it may |
 
 pub mod danger;
 pub mod recovery;
@@ -149,8 +160,8 @@ impl Preflight {
 
     /// Records which other instance holds the polling lease, and reports the gaps.
     ///
-    /// Does nothing if the stored state is not *trusted*, which means that it was restored from a dump, or if it has the oldest
-    /// format (`V0`), which records only that the slot existed.
+    /// It does nothing in two cases. A state that was restored from a dump is not *trusted* to say which rows are processed. A state in
+    /// the oldest format (`V0`) records only that the slot existed.
     async fn check_stored_state(
         &mut self,
         context: &Context<'_>,

@@ -2,6 +2,19 @@
 //! relay itself and from the *monitor*, a separate task that periodically samples the slot and the database.
 //!
 //! Ages are computed for each request, because they must keep growing while a stuck relay reports nothing new.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `alert_status` | Defines how an alert rule and its state are shown |
+//! | `gaps` | Ranks, counts and describes gaps |
+//! | `readings` | Defines the input of gauges and alert rules, its `History` of earlier values, and the `Moment` at which it is taken |
+//! | `figures` | Defines the metrics that alert rules can check |
+//! | `explanation` | Composes the text of a firing alert from its symptom and its cause |
+//! | `gauges` | Builds the gauges of `/metrics` |
+//! | `headline` | Summarizes the relay's condition, and how close its retained WAL is to a limit, for the web UI |
+//! | `line`, `lines` | Define one line of a report, whose `Tone` selects its color, and turn a status into such lines |
+//! | `problem` | Ranks the relay's current problems, each with its cause, effect and fix |
+//! | `source` | Identifies the relay's source, so that a command can check that it has reached the right relay |
 
 mod alert_status;
 mod gaps;
@@ -46,7 +59,8 @@ pub use source::SourceIdentity;
 const POSTGRES_FIELDS: [&str; 5] =
     ["slot", "confirmed", "received", "confirmed_lag_bytes", "publication_gap"];
 
-/// The only fields that `monitor` has in the `/status` of a Cassandra relay.
+/// The only fields that `monitor` has in the `/status` of a Cassandra relay. `unread` describes the undelivered stray rows, and
+/// `looked_at` is the time of the last successful sample.
 const CASSANDRA_MONITOR_FIELDS: [&str; 4] = ["unread", "looked_at", "failure", "lag_seconds"];
 
 /// The shared handles through which the current status of one relay is read.
@@ -278,6 +292,7 @@ pub(crate) fn confirmed_lag(relay: &RelayStatus, monitor: &SlotReport) -> Option
     }
 
     let sampled_lag = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
+    // `looked_at` is the time of the monitor's last successful sample.
     let has_sample = monitor.lag.looked_at.is_some();
     let is_slot_missing = relay.slot.is_some() && has_sample && monitor.slot.is_none();
     let is_sample_newer = monitor.wal_position > relay.received.lsn();

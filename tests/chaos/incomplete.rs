@@ -89,6 +89,7 @@ impl Entry {
             Cancellation, Cleanup, Deletion, Parking, Rejection, RouteChange, SinkFailure,
             TableChange,
         };
+        // An entry without a key stands for a whole table.
         match (self.cause.as_str(), self.subject.key.clone()) {
             ("canceled", _) => vec![Cancellation],
             ("rerouted", _) => vec![RouteChange],

@@ -1,5 +1,5 @@
 //! Implements `pgoutbox init --inbox`, which creates the table `pgoutbox.inbox` in a consumer's database. The consumer
-//! records the events that it has handled there, to detect duplicates.
+//! records the events that it has handled there, to detect duplicates. [`script`] returns the SQL instead of running it.
 
 use super::InitObserver;
 use super::database::APPLICATION_NAME;
@@ -12,7 +12,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::report::finding::Level;
 
-/// Creates the inbox unless it exists, and grants access to the database role `role`, if one is given.
+/// Creates the inbox unless it exists, and grants access to the database role `role`, if one is given. `observer` shows each completed
+/// step to the operator, as a verb and its object.
 pub async fn create(
     settings: &Settings,
     role: Option<&str>,

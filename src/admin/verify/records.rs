@@ -44,7 +44,8 @@ pub(super) fn record_identity(topic: &ComparedTopic, record: &TopicRecord) -> Op
 }
 
 impl Comparison<'_> {
-    /// Reads the topic's records of the compared period, and matches each with the events of the current pass.
+    /// Reads the topic's records of the compared period, and matches each with the events of the current pass. `on_progress` gets a
+    /// description of the activity, and the fraction of the records that has been read.
     pub(super) async fn read_topic(
         &mut self,
         topic: &ComparedTopic,
@@ -59,6 +60,7 @@ impl Comparison<'_> {
         let spans = logs.spans(&topic.name, since).await?;
         for span in &spans {
             let partition_index = self.partitions.index_of(topic, span.partition, &logs);
+            // This notes whether Kafka has already deleted the start of the span, which would explain a missing record.
             self.partitions.begin_reading(partition_index, span);
         }
 
@@ -139,6 +141,7 @@ impl Comparison<'_> {
         match matched {
             // A resent record need not match an event, because `resend` can redirect it to another topic.
             RecordMatch::Duplicate | RecordMatch::Unknown if was_resent => self.report.resent += 1,
+            // The report calls duplicates `copies`.
             RecordMatch::Duplicate => self.report.copies.add_record(topic, &record),
             RecordMatch::Unknown if self.is_in_compared_period(record.time) => {
                 self.unmatched_records.push((topic.clone(), record, identity.unwrap_or_default()));

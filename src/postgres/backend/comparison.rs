@@ -7,7 +7,8 @@
 //! If the comparison fails for a table, the session neither reads the table nor retries its parked events. It does not know whether a key's
 //! rows or its parked events are older, so sending either could break the key's order.
 //!
-//! An [`EpochHolder`] is the session's claim to own the relay. It runs the statements on the parked events.
+//! An [`EpochHolder`] is the session's claim to own the relay. It runs the statements on the parked events. A [`StateOwner`] has that
+//! claim as its `holder`, together with the relay's stored state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ impl UncomparedTables {
             )
             .await
             {
+                // This sabotage lets the session read the table anyway, although its copies are still parked.
                 Err(_) if sabotage::active(Fault::IgnoreFailedComparison) => {}
                 // Only this table is affected, so the session can start without it.
                 Err(failure) if is_table_specific(&failure) => {
@@ -183,7 +185,8 @@ async fn remove_copies_of_table(
     // This fails if events can no longer be built from the table's columns. `CHANGED` is the error code for an altered table.
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
 
-    // The slot streams the events from this position on again. Without a slot nothing is repeated, which the highest LSN expresses.
+    // A copy can be removed only if its key's later parked events will be read again too, or they would overtake it. The slot
+    // provides that for the events from this position on. Without a slot nothing is streamed again, which the highest LSN expresses.
     let repeated_from = match state.checkpoint.source {
         Source::Slot => state.checkpoint.position,
         Source::Tables => Lsn::new(u64::MAX),

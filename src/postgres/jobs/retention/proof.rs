@@ -93,6 +93,7 @@ impl ReceiptProof {
         let is_stable = format!("NOT {}", progress.past_horizon_sql());
         proof.recent =
             Some(Condition::from_sql(format!("({is_expired} AND NOT {is_stable}) IS TRUE")));
+        // `member_oids` are the table and its partitions when it was described, so a partition that was attached since is not known.
         let members: Vec<_> =
             cleaned_oids.iter().filter(|oid| table.table.member_oids.contains(oid)).collect();
         let is_in_known_partition = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
@@ -103,12 +104,15 @@ impl ReceiptProof {
             // unaccounted ones among them before it advances that time. Reading the time first and the list second thus misses none.
             expected.exempt_before(audit_store.progress().await?.expired_before);
             let listed = audit_store.list_unaccounted().await?;
+            // A full list may omit further unaccounted rows.
             if listed.len() >= MAX_UNACCOUNTED {
                 proof.must_keep_all_rows = true;
             }
+            // The list covers all of the relay's tables. `may_be_in` allows for a rename or a restore since a row was listed.
             let listed_in_table =
                 listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
             for row in listed_in_table {
+                // If the ID column was converted or replaced since then, the listed ID no longer identifies the row to keep.
                 if row.has_other_id_column(&table.table) {
                     proof.must_keep_all_rows = true;
                 }
@@ -116,6 +120,7 @@ impl ReceiptProof {
                 proof.relays_lacking_receipts.insert(expected.relay.clone());
             }
 
+            // `None` means that no row needs a receipt from this relay.
             if expected.receipts_needed_since.is_none() {
                 continue;
             }
@@ -196,6 +201,7 @@ impl ReceiptProof {
         let uncompared = Condition::any(self.uncompared.clone());
         KeptRows {
             unaccounted: Condition::from_sql(unaccounted),
+            // `any` turns the optional condition into one that is false if it is absent.
             behind_transaction: Condition::any(self.recent.clone()).and(&uncompared),
             uncompared,
         }

@@ -61,7 +61,9 @@ pub(super) struct Sweep {
     /// Selects the rows that are still needed. There is one condition for each reader's unprocessed rows, then one for the
     /// rows that parked events need, and finally one for those that a resend needs.
     needed: Vec<Condition>,
-    /// Selects the rows whose status column is or was neither `unsent` nor `sent`. They may not have been delivered.
+    /// Selects the rows that may be undelivered because of their status column. The configuration names two of its values, `unsent` and
+    /// `sent`, and nothing shows whether a row with any other, such as `RETRY`, was delivered. Such a row stays selected if it is later
+    /// updated to `unsent`, unless the relay polls by that column, because no other relay sends an updated row.
     has_other_status: Condition,
     /// The rows that lack a receipt, or have not been compared with the receipts.
     kept: KeptRows,
@@ -132,6 +134,7 @@ impl Sweep {
     ) -> Self {
         let outbox = &table.table;
         let name = table.table.name.sql();
+        // A reader's `processed` is the SQL condition for the rows that it has processed.
         let processed_by_reader =
             || readers.iter().map(|reader| Condition::from_sql(&reader.processed));
         // A parked event that was too large to copy into `pgoutbox.parked` refers to its outbox row by ID, so that row must stay.
@@ -141,6 +144,7 @@ impl Sweep {
             referenced_ids_sql(outbox)
         ));
         let other_status = TableReader::other_status(readers, outbox);
+        // `other_status` is `None` unless the table has a status column with configured values, and `any` then gives `false`.
         let has_other_status =
             Condition::any(other_status.map(|it| Condition::from_sql(it.condition())));
         let lock = literal(&format!("pgoutbox clean {name}"));
@@ -175,8 +179,8 @@ impl Sweep {
 
     /// Counts the expired rows in the next range of blocks and, if a `delete_guard` is given, deletes the deletable ones.
     ///
-    /// The guard is an SQL condition which checks that the readers' states still apply. Returns `None` if it does not
-    /// hold, or if another process is cleaning the table.
+    /// The sweep's conditions were built from the readers' stored states, which may have become invalid since. The guard is an SQL
+    /// condition that is true while they still apply. Returns `None` if it is false, or if another process is cleaning the table.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,

@@ -45,8 +45,8 @@ pub(super) struct PagePlan {
 impl LoadCapacity {
     /// Derives the capacity from the window's limits, subject to the minimums above.
     ///
-    /// Loaded events do not use the window's memory, and get the same amount again. But they do count toward its limit on
-    /// events, so they get only half of that. In a fuller window, the relay would park held events without the usual delay.
+    /// Loaded events have their own memory, which is as large as the window's. However, they do count toward the window's limit on
+    /// events, and may use only half of that limit. Once a window is half full, the relay parks held events without the usual delay.
     pub fn for_window(window_events: usize, window_bytes: usize) -> Self {
         let events = (window_events / 2).max(MIN_CAPACITY_EVENTS);
         // At least one byte per event keeps the minimum cost above zero.

@@ -153,6 +153,7 @@ impl Queues {
             let is_overdue =
                 now - first.waiting_since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
+            // The allowance limits only the optional parking of events whose destination is unavailable.
             let uses_allowance = required.is_none()
                 && !held.is_halted()
                 && allowance < u64::MAX
@@ -261,6 +262,8 @@ impl Queues {
         };
         let is_replaying = !self.replay.is_complete();
         if held.is_halted() {
+            // Halted events normally stay in memory, so only those that precede the stored ones are parked. If they are overdue while
+            // their own key's stored events wait for the replay to end, all are parked, so that the source can continue.
             let stalls_replay = is_replaying && is_overdue && next_stored.is_some();
             let count = if stalls_replay { held.events.len() } else { earlier_events };
             return (count > 0).then_some(WriteMode::ParkHalted(count));
@@ -284,8 +287,11 @@ impl Queues {
                 .then_some(WriteMode::Copy);
         }
         let is_wanted = match flush {
+            // The delay gives a retry the chance to succeed. A dead letter is never retried, so it need not wait.
             Flush::Overdue => is_overdue || held.events.front()?.state == ParkedState::Dead,
             Flush::All | Flush::ForStop => true,
+            // The request only has to find the events in the store, which it does already if each has an up-to-date copy there. A dead
+            // letter is written in any case, because it awaits no retry and only this write settles it.
             Flush::ForRequest => {
                 !self.is_copied(held) || held.events.front()?.state == ParkedState::Dead
             }
@@ -358,6 +364,7 @@ impl Queues {
 
     /// Whether [`Flush::ForStop`] would write more.
     pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
+        // An event that does not fit uses up the allowance, so one such event can keep all queues of unavailable destinations in memory.
         let exceeds_allowance = allowance < u64::MAX
             && self.held_events().any(|held| parking_cost(&held.event) >= allowance);
         let stays_in_memory = |(id, held): (&QueueId, &HeldEvents)| {
@@ -396,6 +403,7 @@ impl Queues {
     /// Whether a key waits for an unavailable destination, so that the allowance applies to it. Dead letters are exempt,
     /// because they would hold back the confirmed position if they had to stay in memory.
     fn awaits_recovery(&self, id: QueueId) -> bool {
+        // A cause without a sink belongs to an event that has no route, and so no destination that could recover.
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
         !self.held.get(&id).is_some_and(is_dead_letter_queue)
             && cause.is_some_and(|cause| cause.sink.is_some() && cause.failure.is_unavailability())

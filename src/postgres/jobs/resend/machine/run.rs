@@ -17,6 +17,7 @@
 //! *Live* events are those that the relay delivers normally during the resend. While the core *watches* a key, it *notes*
 //! the IDs of its live events, so that the job can repeat them after the old ones.
 //!
+//! A *batch* is the keys that are resent together. [`JobRange`] holds the stored job and its position among the tables and keys.
 //! The parameter `incomplete_list` is the stored list of incomplete keys, with the edits that are not saved yet.
 //! The field `key` of a key or row is the key's hash, by which the job orders the keys.
 
@@ -82,6 +83,7 @@ impl JobRun {
             sent = job.progress.sent,
             "resending events at an operator's request"
         );
+        // A canceled job only completes its unfinished keys, and does so without a rate limit.
         let rate = if job.is_canceled { None } else { job.rate };
         Self {
             range,
@@ -99,6 +101,7 @@ impl JobRun {
         self.range.request_save();
     }
 
+    /// Returns what the job must do next. A save comes first if one is due or the job has ended, which makes `is_open` false.
     pub(super) fn next_step(
         &mut self,
         incomplete_list: &mut IncompleteList,
@@ -130,6 +133,7 @@ impl JobRun {
         let oid = self.range.table_oid().unwrap_or_default();
         // A resend must not overtake rows that still await their first delivery. A job with `--only`, which resends the selected
         // events without the later ones of their keys, waits for them in `ListRows`. Any other job waits in `FindKeys`.
+        // A canceled job does not wait for this *backlog*, and the sabotage makes every job ignore it.
         let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
         match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
@@ -145,6 +149,7 @@ impl JobRun {
                 // The core has not noted the events that it sent before the watch began, so the query must find their rows. It
                 // waits for their transactions, because a slot can stream a commit before queries see it.
                 let mut xids = watched.recent_xids.clone();
+                // This sabotage omits the wait, so that the list can miss a key's newest rows.
                 if sabotage::active(Fault::ListBeforeVisible) {
                     xids.clear();
                 }
@@ -161,7 +166,8 @@ impl JobRun {
                     return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
                 };
 
-                // A key must be reserved before it is sent. One write reserves the keys for about one second of work.
+                // A key must be reserved before it is sent. One write reserves the keys for about one second of work. The sabotage
+                // omits that write, so that nothing shows after a crash which keys may be incomplete.
                 if let Some(last) = rows.last()
                     && !self.range.is_reserved(last.key)
                     && !sabotage::active(Fault::SendUnreserved)
@@ -174,7 +180,7 @@ impl JobRun {
                     return self.save_step(incomplete_list);
                 }
 
-                // These are the transactions of the noted live events. The read waits until queries see them.
+                // These are the transactions of the noted live events. The read waits until queries see them, except with the sabotage.
                 let mut xids = batch.begin_read(&rows);
                 if sabotage::active(Fault::ReadBeforeVisible) {
                     xids.clear();
@@ -203,6 +209,7 @@ impl JobRun {
             return;
         }
         let is_canceled = range.job().is_canceled;
+        // After `Describe`, there is a current table until the last one is finished.
         let is_complete = matches!(self.phase, JobPhase::FindKeys) && range.table_oid().is_none();
         // A canceled job gives up after several failed queries. It must know its current table, to record that as incomplete.
         let is_table_unreadable =
@@ -216,6 +223,7 @@ impl JobRun {
         }
     }
 
+    /// Takes the result of `Describe`, and finds the job's position among `tables`. `database` identifies where their OIDs are valid.
     pub(super) fn on_tables(
         &mut self,
         database: String,
@@ -239,7 +247,7 @@ impl JobRun {
 
         let batch_keys = self.leading_keys_for_batch(keys);
         if batch_keys.is_empty() {
-            // The job is canceled, and none of the remaining keys has begun.
+            // The job is canceled, and none of the remaining keys has begun. Move the cursor past the begun keys, so that the job can end.
             self.range.pass_begun_keys();
         } else {
             self.phase = JobPhase::Watch(batch_keys);
@@ -281,6 +289,7 @@ impl JobRun {
     ) {
         if let JobPhase::ListRows(keys, watched) = &mut self.phase {
             let keys = std::mem::take(keys);
+            // `watched.parked` has the keys that the batch must leave out, because it would overtake their held or parked events.
             let batch = KeyBatch::new(
                 keys,
                 rows,
@@ -358,6 +367,7 @@ impl JobRun {
 
         let state = if self.range.job().is_open() { found } else { JobState::Ended };
         if state == JobState::Ended {
+            // `not_sent` counts undeliverable events, and `left_out` the keys that were omitted because they have parked events.
             let ResendProgress { sent, not_sent, left_out, .. } = self.range.job().progress;
             info!(sent, not_sent, keys_left_out = left_out, "resend finished");
         }

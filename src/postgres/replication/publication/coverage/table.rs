@@ -67,6 +67,7 @@ impl TableCoverage {
             );
             (problem, alter_publication_fix(publication, "SET (publish_via_partition_root = true)"))
         } else if !self.is_published {
+            // The only remaining case is a publication `FOR ALL TABLES` that names this table in its `EXCEPT` list.
             let include = self.include_clause.as_deref().unwrap_or_default();
             (
                 format!("is excluded from publication `{publication}`"),
@@ -124,6 +125,7 @@ impl TableCoverage {
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
+    /// Whether the table's row filter is the SQL condition `wanted`, apart from the casts and quotes that the server prints differently.
     pub(super) fn has_filter(&self, wanted: &str) -> bool {
         self.row_filter.as_ref().is_some_and(|filter| super::super::is_same_filter(filter, wanted))
     }
