@@ -7,7 +7,8 @@
 //! The attempt's `is_blocked` is set if the event was never sent, because its key has held or parked events.
 //!
 //! `cx` is the core's shared state, in which `resending.reporter` sends the outcomes to the resender. The [`Parker`] manages
-//! held and parked events.
+//! held and parked events. An [`Unsettled`] wraps a routed event, its field `event`, with its place. An [`Origin`] says where an event
+//! came from, and has a ticket only if it is resent.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -68,6 +69,7 @@ pub(super) fn on_blocked(
     ticket: ResendTicket,
     event: &Unsettled,
 ) {
+    // The event is withheld if its key is paused, or if the resender has since moved on to a new batch of keys.
     if cx.resending.reporter.must_withhold(ticket, event.event.ordering_key) {
         return report_undelivered(cx, ticket, event, ResendResult::Withheld);
     }

@@ -13,8 +13,8 @@ use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// How long a relay counts as warming up after it first becomes active. A faulty sink reports its fault within this time.
-/// Until then, healthy delivery metrics do not resolve an alert from before a reload.
+/// How long a relay counts as warming up after it first becomes active. After a reload, its delivery metrics look healthy until a faulty
+/// sink has reported its fault again, which happens within this time. Meanwhile, those metrics must not resolve a firing alert.
 const WARM_UP_SECONDS: f64 = 30.0;
 
 /// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock `time` is for display.

@@ -73,6 +73,7 @@ impl Producers {
         batch_size: u32,
     ) -> Result<Self, Failure> {
         let deliveries = Arc::default();
+        // `cluster` is `None` until a broker has reported the cluster's ID. `for_cluster` adapts the properties if it is Redpanda.
         let cluster = shared.cluster.get();
         let properties = properties::for_cluster(&shared.producer_properties, cluster);
         let properties = properties::with_batching(&properties, pace, batch_size);
@@ -158,7 +159,7 @@ impl Producers {
     pub(super) fn poll(&self) -> Vec<Lane> {
         self.iter().for_each(producer::poll);
         // Whether events must be held depends on how soon brokers forget a producer. The sink knows that from their settings, and these
-        // producers' delivery reports may suggest that it is sooner. Give both sides the stricter value.
+        // producers' delivery reports may suggest that it is sooner. This updates both the sink and the producers to the shorter time.
         self.synchronize_expiry(&self.shared);
         let acknowledged = self.deliveries.report(&self.shared);
         self.release_held();

@@ -2,6 +2,17 @@
 //!
 //! This file holds the fixture and the functions that the submodules share. A resend's request and progress are stored
 //! as JSON in `pgoutbox.relay.resend`. Each test's slot has the name of its database.
+//!
+//! | Module | Tests |
+//! |---|---|
+//! | `selection` | Which events the command's options select |
+//! | `plan` | The plan that the command prints, and its exit code when it omits events or is misused |
+//! | `redirect` | The options that send the events to another destination |
+//! | `quoted_names` | Table and column names that need quoting, and keys of unusual types |
+//! | `json_member_keys` | Ordering keys that are a member of a JSON column |
+//! | `killed` | Relays that are killed during a resend |
+//! | `memory` | That a large resend runs in bounded memory |
+//! | `visibility` | That a resend waits until queries see every transaction whose events may have been delivered |
 
 mod selection;
 mod plan;

@@ -180,6 +180,7 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
         Vec::from_iter(payloads.iter().filter(|it| **it != r#"{"n": 25}"#)),
         [r#"{"n": 2}"#, r#"{"n": 20}"#, r#"{"n": 1}"#]
     );
+    // Only event 20 has failed. Event 25 waited for the refresh instead.
     assert_eq!(relay.counter("pgoutbox_events_failed_total", &["schema_violation"]).await, 1.0);
 }
 
@@ -212,6 +213,7 @@ async fn subjects_load_at_first_use_among_thousands(server: Server) {
         registry.register(&topics.name(&format!("team{team}-value")), "AVRO", &json!("string"));
     }
     let database = create_outbox_database(server).await;
+    // Without a configured `subject`, each topic uses its own name followed by `-value`.
     let avro = json!({"registry": registry.url, "value": {"version": 1}});
     let settings = Settings::new(&database, &topics).with("routes.0.avro", avro);
     Relay::init(&settings, &database.admin_url());

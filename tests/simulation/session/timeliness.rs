@@ -24,7 +24,7 @@ impl Session<'_, '_> {
     /// another fault.
     pub(super) fn check_isolation(&mut self, topic: Topic, degradation: Degradation) -> Checked {
         self.apply(Action::Run)?;
-        // With these settings, healthy events are expected to wait.
+        // Healthy events are expected to wait if the store has room for only three events, the rate is limited, or a rejection halts.
         let delaying_settings = [Setting::SmallStore, Setting::RateLimit, Setting::Refused("halt")];
         if !self.is_idle_and_healthy()
             || delaying_settings.into_iter().any(|it| self.world.has_setting(it))
@@ -50,6 +50,7 @@ impl Session<'_, '_> {
             Degradation::FailsKeys(_) if is_webhook => self.check_failing_keys(topic)?,
             _ => return Ok(()),
         }
+        // Count that this history has really run one of the checks.
         self.world.coverage.record(Reached::Isolated);
         Ok(())
     }
@@ -151,7 +152,8 @@ impl Session<'_, '_> {
     /// Advances the clock by `step`, and lets the source, the sinks and the store answer twice.
     fn advance_and_run(&mut self, step: Duration) -> Checked {
         self.wait(step)?;
-        // `wait` sends the core its periodic `Tick` only for a step of at least `TICK_INTERVAL`, so shorter steps send it here.
+        // `wait` sends the core its periodic `Tick` only for a step of at least `TICK_INTERVAL`, so shorter steps send it here. A tick
+        // carries the source's `Health`, whose default reports no problem.
         if step < TICK_INTERVAL {
             self.step(Input::Tick(Health::default()))?;
         }

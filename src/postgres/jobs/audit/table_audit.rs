@@ -69,7 +69,8 @@ impl TableAudit {
         // `member_oids` are the table and its partitions as `expected` knows them. A partition that was attached since is left out.
         files.retain(|it| table.member_oids.contains(&it.oid));
 
-        // Every shard has processed all transactions before this one.
+        // Every shard has processed all transactions before this ID. `least_progress` is a shard's progress in the partition of the
+        // table that is furthest behind.
         let xid = scope
             .states()
             .map(|it| it.least_progress(table.oid).snapshot.xmin())
@@ -135,9 +136,11 @@ impl TableAudit {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
 
-        // A creation time without a time zone can be this far ahead of the real time.
+        // A creation time without a time zone can be this far ahead of the real time. It is subtracted below, so that the receipt
+        // horizon cannot pass an undelivered row because of that error.
         let lead_micros =
             comparison.expected.table.creation_time().map_or(0, |column| column.max_lead_micros);
+        // `search.oldest_parked` is the creation time of the oldest compared row whose event is still parked, and so has no receipt yet.
         let undelivered_times =
             comparison.oldest_unprocessed.values().chain(&comparison.search.oldest_parked);
         let horizon_limits = undelivered_times.map(|created| created.plus_micros(-lead_micros));

@@ -141,6 +141,8 @@ impl TableMover {
             moved += batch.rows;
             // Further deferred rows are retried only as long as retries succeed.
             includes_retries = batch.has_successful_retry;
+            // Each of these can have left due rows behind: a retry has unblocked a key, a row has failed for the first time, or the scan
+            // has spent its limit on blocked rows before the batch was full.
             let has_more =
                 batch.has_successful_retry || batch.has_new_failure || batch.hit_scan_limit;
             if !has_more || moved >= allowance || began.elapsed() >= MOVE_INTERVAL / 2 {
@@ -175,6 +177,7 @@ impl TableMover {
             includes_retries,
         };
         match round.run(session).await {
+            // `next` is where the next scan may start, and `moved` is `None` if no move was attempted.
             Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
                 let hit_scan_limit = moved.as_ref().is_some_and(|moved| moved.hit_scan_limit);
                 self.cursor.advance(began, scan_time, next, hit_scan_limit);
@@ -199,8 +202,8 @@ impl TableMover {
                     Some(LOCK_NOT_AVAILABLE) => {}
                     _ => self.max_batch_rows = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
                 }
-                // If a scan from the start of the index times out, the next such scan is postponed. The cheaper scans from the
-                // cursor's position can then still run.
+                // The cursor occasionally restarts at the beginning of the index, and does so less often the longer that takes. Report
+                // the duration of a scan that has timed out, so that the cheaper scans from the cursor's position run meanwhile.
                 if began.elapsed() >= SCAN_TIMEOUT {
                     let next_start = None;
                     let hit_scan_limit = false;
@@ -230,6 +233,7 @@ impl TableMover {
 }
 
 fn log_failure(failure: &Failure, limit: &mut LogLimit) {
+    // `admit` allows one warning per `LOG_INTERVAL`, and returns how many it has suppressed since the last.
     if let Some(suppressed) = limit.admit(Instant::now()) {
         warn!(%failure, suppressed, "scheduled events are delayed; retrying");
     }

@@ -60,6 +60,7 @@ impl BacklogCounter {
         stored: &StoredState,
     ) -> Result<bool, Failure> {
         let Some((before, epoch)) = self.empty_at.take() else { return Ok(false) };
+        // `Progress::now` queries the server's current snapshot.
         let now = Progress::now(session).await?.snapshot;
         // `stored.writer_xid()` is the transaction that last wrote the relay's state, as a lease renewal does.
         let is_idle = epoch == stored.row.epoch
@@ -84,7 +85,8 @@ impl BacklogCounter {
             .map(|table| (&**table, state.pending_sql(table).to_string()))
             .collect();
         if tables.len() > 1 {
-            // Rule out the tables that certainly have no such row, which takes fewer statements than counting each.
+            // Each table is paired with the SQL condition for its unsettled rows. Rule out the tables that have none, which takes fewer
+            // statements than counting each. A table that could not be read is missing from `has_rows`, and so is kept.
             let has_rows = probe_for_rows(session, &tables).await?;
             tables.retain(|(table, _)| has_rows.get(&table.oid) != Some(&false));
         }

@@ -42,15 +42,18 @@ impl State {
     pub fn will_backfill(&self, source: &PostgresConfig, table: &Table) -> bool {
         let Some(pin) = self.pin_of(table.oid) else { return false };
         match self.checkpoint.source {
+            // While the relay polls, the remaining kind of pin needs no backfill, because an ordinary poll removes it.
             Source::Tables => matches!(pin.repair, Repair::Backfill | Repair::Requested),
             Source::Slot => {
                 // A backfill is unsafe in two cases, and then runs only on request. Without an order column, it would reorder events.
                 // With `origin: none`, it would send rows that the slot filters out, because a table does not record their origin.
                 let is_safe = table.order_column.is_some() && source.origin == Origin::Any;
+                // The sabotage starts even an unsafe backfill without a request.
                 let is_wanted = is_safe
                     || pin.repair == Repair::Requested
                     || sabotage::active(Fault::BackfillUnordered);
                 let is_published = table.fingerprint.is_some();
+                // `check_shape` fails if events cannot be built from the table's current columns.
                 is_wanted && table.may_select() && is_published && table.check_shape().is_ok()
             }
         }
@@ -80,13 +83,15 @@ impl State {
     /// Stores the target of a table's backfill. If it has no rows, the backfill is complete at once.
     pub fn set_backfill_target(&mut self, oid: u32, target: &BackfillTarget) {
         let mut target = target.clone();
-        // Leftovers record the rows that are not sent because of a status such as `failed`. The target is discarded after
-        // the backfill, so they move to the table's entry, where they keep those rows from being marked or deleted.
+        // A backfill omits the rows whose status column is neither the configured `unsent` nor `sent` value, but for example `failed`.
+        // These *leftovers* may be undelivered, so they must not be marked or deleted. The target is discarded after the backfill, so
+        // its record of them moves to the table's permanent entry in the state.
         if let Some(leftovers) = target.leftovers.take() {
             self.edit_entry(oid, |entry| leftovers.add_to(&mut entry.leftovers));
         }
 
         if target.is_empty() {
+            // `target.progress` is the progress that the table has once the backfill is done.
             self.complete_backfill(oid, &target.progress);
         } else {
             self.edit_pin(oid, |pin| {

@@ -1,5 +1,7 @@
 //! Tests that `check` warns about `timestamp` columns in a database whose time zone is not UTC. The application fills
 //! them with local time, but the relay reads them as UTC.
+//!
+//! `check` runs the command. `expect_finding_and_get_fix` requires a finding of the given severity that contains all the given texts.
 
 use super::*;
 

@@ -8,7 +8,8 @@
 //!
 //! `database.insert(aggregate_type, aggregate_id, N)` commits event number N, whose payload is `{"n": N}`. `database.confirmed()`
 //! returns the `confirmed_flush_lsn` of the relay's slot, or `None` if that slot does not exist. `code_spans` returns the parts
-//! of a text that are between backticks.
+//! of a text that are between backticks. `database_with` creates a database and runs the given SQL in it, and `count_rows` takes
+//! whatever follows `FROM` in its query.
 
 use super::{OUTBOX_WITH_XID, count_rows, database_with, start_trial, stop_and_get_output};
 use crate::support::{Database, Relay, Server, Settings, code_spans, kafka_brokers, wait_until};

@@ -79,6 +79,7 @@ impl Fixture {
         relay.wait_state("streaming").await;
         wait_until("the slot to come or go", async || {
             let is_slot_active = self.outbox.database.walsender().await.is_some();
+            // `confirmed` returns the slot's `confirmed_flush_lsn`, or `None` if there is no slot.
             let slot_exists = self.outbox.database.confirmed().await.is_some();
             (is_slot_active == to_wal && slot_exists == to_wal).then_some(())
         })

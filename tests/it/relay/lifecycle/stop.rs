@@ -4,7 +4,7 @@
 //! The fixture has an initialized outbox and its topic. `write_events` inserts the events with the given numbers, all of one key.
 //!
 //! A `Workload` writes random events, and returns their *history* when it is stopped. `judge_topics` compares that history with the
-//! records in Kafka.
+//! records in Kafka, and `assert_clean` allows identical duplicates, but no lost, altered or reordered event.
 
 use std::time::Duration;
 
@@ -69,6 +69,7 @@ async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(serve
     relay.whole_log();
     assert_eq!(relay.printed().len(), 3000);
 
+    // The next relay prints only the one event of the second transaction.
     let mut relay = Relay::start(&settings);
     assert_eq!(relay.wait_printed(1).await.len(), 1);
 }
@@ -78,6 +79,7 @@ async fn a_stop_within_a_transaction_leaves_the_next_one_to_the_next_relay(serve
 async fn a_stop_with_a_hanging_broker_ends_after_the_grace_period_or_a_second_signal(
     server: Server,
 ) {
+    // This borrows a cluster of one broker, which no other test uses meanwhile.
     let kafka = PrivateKafka::from_pool().await;
     let broker = 0;
     let topics = Topics::new(&kafka.brokers(), "grace");
