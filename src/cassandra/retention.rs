@@ -134,7 +134,8 @@ async fn scan_minute(
         consumers.count_needed_rows(&chunk).await?;
         rows += chunk.rows.len() as u64;
         for Row { id, bucket, .. } in &chunk.rows {
-            // An offset from another minute is not enough to make a row stray, because one bucket name can serve several minutes.
+            // An offset from another minute is not enough to make a row stray. `is_in_expected_bucket` tolerates a difference of a few
+            // minutes, and accepts every bucket of a pool.
             if minute_of(id.offset.time()) != minute
                 && !is_in_expected_bucket(&outbox.config.buckets, &bucket.name, id.offset)
             {
