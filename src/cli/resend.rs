@@ -1,10 +1,15 @@
-//! Implements `pgoutbox resend`, which has delivered events sent again while live delivery continues.
+//! Implements `pgoutbox resend`, which asks the relay to send already delivered events again while live delivery continues.
 //!
 //! The command counts the selected events, and stores the request in the relay's state (`pgoutbox.relay` in PostgreSQL). The
 //! running relay carries it out, or else the next one that starts. The command only notifies the relay and shows its progress.
 //!
 //! Throughout this file, `jobs` is the backend's store of resend requests and their progress. A plan's *forecast* predicts how many
 //! of the selected events can be sent, and how many will be omitted, for example because no route matches them.
+//!
+//! - `redirect` defines the options that send the events to another destination, such as `--to-topic`.
+//! - `plan` formats the event counts per destination, and `progress` prints the progress until the resend ends.
+//! - `requirement` decides whether omitted events make the command fail.
+//! - `incomplete` implements `--incomplete` and `--dismiss`, which repair or forget incomplete keys.
 
 mod redirect;
 mod plan;
@@ -229,6 +234,7 @@ impl ResendArgs {
             print_note(text);
         }
         let lines = plan::lines(plan, config);
+        // A scrolling screen prints below the earlier output, instead of redrawing it.
         Screen::scrolling().show(&lines).map_err(output_failure)?;
 
         // Warn if the user seems to have mistaken an option such as `--topic`, which redirects events, for a filter.

@@ -69,6 +69,7 @@ impl ImportRequest<'_> {
             ));
         }
 
+        // Only Debezium Server, which runs without Kafka Connect, has `sink.*` options.
         let is_debezium_server = options.settings.iter().any(|it| it.name.starts_with("sink."));
         if is_debezium_server {
             apply_environment(&mut options, contents.server_environments, &mut summary)?;
@@ -77,8 +78,8 @@ impl ImportRequest<'_> {
             // The name may have the prefix that Debezium Server puts before its options. An *implied* setting is one that is
             // not in the file.
             let setting = Setting::implied(without_server_prefix(name), value);
-            // The import reports the options that it never reads. An implied setting starts as read, so the flag is cleared
-            // to have an unused `--set` reported too.
+            // The import finally reports each option whose `is_read` flag is still false as unused. `Setting::implied` sets that flag, so
+            // clear it again, or an unused `--set` would go unreported.
             options.set(Setting { is_read: false.into(), ..setting });
         }
 
@@ -89,9 +90,11 @@ impl ImportRequest<'_> {
                 return Err(ConfigError::invalid(NO_LOCATION, message));
             }
             if !is_debezium_server {
+                // Translate Confluent Cloud's own options, such as `output.data.format`, to the Debezium options that they imply.
                 class::add_cloud_options(&mut options);
             }
         } else {
+            // `chosen.cluster` is the connector's `strimzi.io/cluster` label, if it has one, which names its worker.
             let has_worker_file = workers.is_some();
             let worker = choice::choose_worker(
                 workers.unwrap_or(contents.workers),

@@ -40,6 +40,7 @@ impl PrivateRabbit {
             RabbitVersion::Oldest => &OLDEST,
             RabbitVersion::Newest => &NEWEST,
         };
+        // The pool calls the closure if it needs a new node, and `heal` before it reuses one.
         pool.lend(async || Self::start(version, &[]).await, Self::heal).await
     }
 

@@ -124,6 +124,7 @@ impl CleanerTask {
     /// Cleans every table, and returns the delay until the next round.
     async fn run_round(&mut self) -> Result<Duration, Failure> {
         let session = self.session.get().await?;
+        // Fail the round if the relay's state tables still await their migration by `pgoutbox init`.
         StateFormat::require_current(session, &self.slot).await?;
         let tables = publication::configured_tables(session, &self.config.source).await?;
 
@@ -202,7 +203,8 @@ impl CleanerTask {
         let mut cleaning = Cleaning::begin(session, source, table, is_dry_run).await?;
         let step = loop {
             let (session, generation) = self.session.get_with_generation().await?;
-            // The generation changes with each reconnect, which may reach a restarted or different server.
+            // The generation changes with each reconnect. `verify_server` then fails if the server has restarted or failed over, because it
+            // may have lost the receipts of rows that this pass has already read.
             if generation != verified_generation {
                 cleaning.verify_server(session).await?;
                 verified_generation = generation;
@@ -220,7 +222,7 @@ impl CleanerTask {
 
         let report = cleaning.report;
         self.metrics.cleaning.partitions_dropped.inc_by(report.partitions.len() as u64);
-        // If the pass was not completed, another process is cleaning the table and will finish it.
+        // Any final step other than `Done` means that another process is cleaning the table, and will finish the work.
         Ok((step == CleaningStep::Done).then_some(report))
     }
 

@@ -115,6 +115,7 @@ impl Feed {
         };
 
         let (changes, end) = changes_of_page(rows, self.next_place());
+        // The batch's `share` of the window stays reserved until all its events are settled.
         channel_slot.send(Batch { changes, share: reservation });
         self.health.lock().server_position = end;
         self.ledger.record_page(end, rows_to_mark, digests);
@@ -136,7 +137,7 @@ impl Feed {
     /// - If the relay has a slot, the backfilled events must sort before the slot's next commit. All pages therefore share one LSN, and
     ///   only the ordinal grows.
     /// - Otherwise each page adds 1 to the LSN. This count stays behind the real end of the WAL, because every page also causes a commit,
-    ///   which advances the WAL by more than one byte.
+    ///   which advances the WAL by more than one byte. The events of a slot that is created later therefore sort after the polled ones.
     fn next_place(&self) -> Place {
         match self.ledger.state.checkpoint.source {
             Source::Slot => self.ledger.position.next_row_place(),
@@ -156,7 +157,8 @@ impl Feed {
                 identity: row.identity.take()?,
                 ordering_key: ordering.event_key_hash(&row.event),
                 destination: FixedState::default().hash_one(self.router.destination(&row.event)),
-                // Rows of a key are marked in order. The ledger's queue sets this flag later if it exempts the row from that order.
+                // Rows of a key are normally marked in order. If too many wait behind a locked row, the ledger later sets this flag on the
+                // older ones, which lets them be marked anyway. It uses the two hashes above to keep the newest rows waiting.
                 is_superseded: false,
             })
         };
@@ -183,6 +185,7 @@ pub fn changes_of_page(
         let transaction = Transaction { xid: row.xid, commit_lsn, commit_time_micros };
         if current_transaction != Some(transaction) {
             current_transaction = Some(transaction);
+            // `Begin` sets the transaction of the following events, and the ordinal of the next one. The whole page has only one `Commit`.
             changes.push(Change::Begin(transaction, ordinal, ReadFrom::Table));
         }
         changes.push(Change::Event(row.event));

@@ -6,8 +6,8 @@
 //!
 //! The scan selects the row versions whose `xmin` is not older than the oldest transaction that
 //! was running before the previous scan. It thus finds the rows of every transaction that has committed since.
-//! Testing `xmin` against the previous snapshot would not: a row written under a savepoint has the ID of a subtransaction, which a
-//! snapshot does not list as running. That ID is always higher than its parent's, so the lower bound does cover it.
+//! Testing `xmin` for visibility in the previous snapshot would miss rows that were written under a savepoint. They have the ID of a
+//! subtransaction, which a snapshot does not list as running. That ID is always higher than its parent's, so the scan does find them.
 //!
 //! Updated rows have a new `xmin` too, so the preview remembers the *key* of each row that it has
 //! *shown* (sent to the relay) or that existed at the start. A key consists of the row's *rank*,
@@ -50,7 +50,7 @@ pub(super) struct WatchedTable {
     known: KnownRows,
     /// How many rows without a rank were known when the keys were last read from the table.
     unranked_after_cleanup: usize,
-    /// Every row of the transactions before this one is known.
+    /// Every row of a transaction with a lower ID has been shown, or existed at the start. The next scan ignores those transactions.
     shown_before_xid: u64,
     /// The existing rows that the user asked to see. It is `None` if there are none, or once they are shown.
     backlog: Option<InitialRows>,
@@ -60,7 +60,7 @@ pub(super) struct WatchedTable {
 struct InitialRows {
     /// An SQL condition for the rows.
     condition: String,
-    /// The digests of the rows that were shown. Many of them may be below the floor.
+    /// The digests of the rows that were shown. `known` cannot track this, because it counts every existing row as known from the start.
     shown: HashSet<i64>,
 }
 
@@ -116,7 +116,9 @@ impl WatchedTable {
     }
 
     /// Frees memory by raising the floor and, occasionally, by dropping the keys of deleted rows.
-    /// `next_xid` is the server's next transaction ID, read after the last row was shown.
+    ///
+    /// `next_xid` is the server's next transaction ID, read after the last row was shown. The transactions before it may still commit
+    /// rows with low ranks, so a higher floor takes effect only once their rows have been shown.
     pub(super) async fn forget_old_rows(
         &mut self,
         session: &SqlSession,
@@ -216,7 +218,8 @@ impl WatchedTable {
             return Ok(Vec::new());
         }
         let query = PageQuery::new(fetch_sql(&self.table, &wanted));
-        // The preview stores nothing, so it does not check for a restart of the server.
+        // A `server_run` would make the read fail if PostgreSQL has restarted or failed over. That check protects stored progress, of
+        // which the preview has none.
         let server_run = None;
         Ok(query.read(session, &self.table, server_run, limits).await?.rows)
     }
@@ -373,8 +376,8 @@ fn digest_sql(table: &Table) -> String {
     format!("hashtextextended(ROW({})::text, 0)::text", columns.join(", "))
 }
 
-/// Returns the `ORDER BY` list. If the table has an identity column or a creation time, `unmarked_order_sql` sorts by that. Otherwise the
-/// rows of the oldest transaction come first.
+/// Returns the `ORDER BY` list. If the table has an identity column or a creation time, the rows are sorted by that, as polling by a
+/// status column sorts them (`unmarked_order_sql`). Otherwise the rows of the oldest transaction come first.
 fn order_sql(table: &Table) -> String {
     if table.order_column.is_some() || table.created_at_sql().is_some() {
         table.unmarked_order_sql()

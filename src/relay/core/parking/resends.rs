@@ -55,14 +55,14 @@ fn is_blocked_by_outage(
     if cause.sink.is_none() {
         return false;
     }
-    // This placeholder code means that the key's first parked event was never attempted. A session that starts during a
-    // catch-up finds such keys, and nothing suggests that they need an operator.
+    // This error code means that the key's first parked event was never attempted: it only waited behind an earlier event, which has
+    // since left the queue. A session that starts during a catch-up finds such keys, and nothing suggests that they need an operator.
     let is_untried = cause.failure.error_code() == Some(BEHIND_EARLIER_EVENT);
     if is_untried || queues.groups.is_catching_up(group) {
         return true;
     }
-    // A failure's *scope* says whether the event, its destination or its sink is at fault. If that is unknown, as for a
-    // webhook's 503, a single key may be failing. It then counts as an outage only if the destination is also down.
+    // An outage means that the receiver is unavailable for all keys. The failure's *scope* normally says so, by blaming the destination or
+    // the sink. If the scope is unknown, as for a webhook's 503, a single key may be failing, so the destination must also be down.
     let affects_all_keys = cause.failure.scope() != FailureScope::Unknown || is_down(cause);
     cause.failure.is_unavailability() && affects_all_keys
 }

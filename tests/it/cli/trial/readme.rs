@@ -3,8 +3,9 @@
 //!
 //! `database.insert(aggregate_type, aggregate_id, N)` commits an event of the type `happened` with the payload `{"n": N}`.
 //!
-//! That reader is either the application's own poller, which sets `processed_at` in `OUTBOX_WITH_STATUS`, or a relay with a
+//! The existing reader is either the application's own poller, which sets `processed_at` in `OUTBOX_WITH_STATUS`, or a relay with a
 //! configuration file. The relay reads `OUTBOX_WITH_XID`, whose transaction ID column allows polling without updates.
+//! Both constants are the SQL that creates the table `outbox`.
 
 use super::{
     OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING_STARTED_LINE, count_rows, event_number_in,

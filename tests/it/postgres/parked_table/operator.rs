@@ -77,6 +77,7 @@ async fn events_are_found_by_id_key_error_code_sink_or_destination(server: Serve
         assert_eq!(found(filter.clone(), None).await, expected, "{filter:?}");
     }
 
+    // This is the ID of event `a`, whose place is the commit LSN `0/1` and the ordinal 0.
     let mut row = show(&fixture.session, SLOT, "e-0/1:0").await.unwrap().remove(0);
     let column = &row.columns[3];
     assert_eq!((&*column.name, column.value.as_deref()), ("type", Some("Placed")));
@@ -105,6 +106,7 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
         [place_at(1, 0)]
     );
     assert_eq!(skip(session, holder, &by_key("2"), "too", "ann").await.unwrap(), [place_at(4, 0)]);
+    // Only the queue of key `1` remains. It now starts at event 2, because event 1 is skipped.
     assert_eq!(parked::queues(session, SLOT).await.unwrap()[0].first, place_at(2, 0));
 
     // The record of a skip survives the takeover by the next session, even for the event at which the relay had halted.
@@ -124,7 +126,8 @@ async fn a_skipped_event_stays_on_record_and_can_be_retried_by_id(server: Server
     );
     assert!(skipped[0].skipped_at.is_some());
 
-    // A skipped event returns to the head of its queue only if the filter names its ID.
+    // A skipped event returns to the head of its queue only if the filter names its ID. So the queue of key `1` starts at event 2 until
+    // the third call names the skipped event 1. It then has all three events again.
     assert_eq!(requeue(session, holder, &all_events()).await.unwrap(), [place_at(2, 0)]);
     assert_eq!(requeue(session, holder, &by_id(place_at(3, 0))).await.unwrap(), [place_at(2, 0)]);
     assert_eq!(requeue(session, holder, &by_id(place_at(1, 0))).await.unwrap(), [place_at(1, 0)]);

@@ -1,9 +1,11 @@
 //! Tests rows that an application's earlier poller has left with an *other status*: a value that is neither the `unsent`
 //! nor the `sent` value of the `mark` setting, which configures the status column.
 //!
-//! Such rows may be undelivered, so the relay *records* them in its state, and retention keeps them. It records their
-//! IDs, or from 1,000 rows on their highest order value. A row is *reset* when it is updated to `PENDING`. The stream
-//! does not deliver updates, so a streaming relay must neither mark nor delete a reset row.
+//! Such rows may be undelivered, so the relay *records* them in its state, and retention keeps them. It lists their IDs, but if there are
+//! 1,000 or more, it stores only their highest value of the order column.
+//!
+//! In these tests, `unsent` is `PENDING` and `sent` is `SENT`. A row is *reset* when it is updated to `PENDING`. The stream does not
+//! deliver updates, so a streaming relay never sends a reset row, and must neither mark nor delete it.
 //!
 //! The fixture's outbox has the order column `seq` and the transaction ID column `xid`. Event `n` has the payload `n`,
 //! and all numbered events belong to one aggregate.
@@ -78,6 +80,7 @@ async fn rows_with_another_status_are_reported_and_kept(mut fixture: Fixture) ->
     Ok(())
 }
 
+/// The table has neither an order column nor a transaction ID column. Event 3 is deleted, so only event 2 has another status.
 async fn a_row_that_is_reset_after_the_backfill_is_kept(mut fixture: Fixture) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
     fixture
@@ -87,6 +90,7 @@ async fn a_row_that_is_reset_after_the_backfill_is_kept(mut fixture: Fixture) ->
     expect_reset_row_is_kept(fixture, ResetCase { other_kept_rows: 0, migration: None }).await
 }
 
+/// Here and in the next test, the 1,201 other kept rows are event 3 and the 1,200 failed rows.
 async fn one_of_many_rows_that_is_reset_is_kept(mut fixture: Fixture) -> ScenarioResult {
     init_with_many_failed_rows(&mut fixture).await;
     expect_reset_row_is_kept(fixture, ResetCase { other_kept_rows: 1201, migration: None }).await
@@ -104,7 +108,8 @@ async fn pending_rows_are_kept_until_rows_with_another_status_are_recorded(
     mut fixture: Fixture,
 ) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
-    // `init` runs without `mark`, so nothing is recorded until the relay starts.
+    // `init` runs without `mark`, so nothing is recorded until the relay starts. Until then, retention cannot tell the skipped, pending
+    // event 4 from a reset row, and must keep it too.
     let with_mark = fixture.settings.clone();
     fixture.set_source_option("tables", json!(["public.outbox"]));
     fixture.admin_command(&["init", "--existing", "skip"]);
@@ -142,8 +147,8 @@ async fn a_reset_row_is_polled_after_the_order_column_is_dropped(
 
     fixture.set_source_option("mode", "table");
     drop(relay);
-    // The poller must find the rows still recorded by an order column that no longer exists. Drop the slot, because otherwise
-    // the relay would first stream what is left in the slot, and would update that record while doing so.
+    // The state records the failed rows by their highest `seq`, and the poller must cope with that record after `seq` is dropped. Drop the
+    // slot too. Otherwise the relay would first stream what is left in it, and would replace the record before the poller sees it.
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND active)").await;
     fixture.run_sql("SELECT pg_drop_replication_slot('$name'); ALTER TABLE outbox DROP seq").await;
     fixture.admin_command(&["init"]);
@@ -173,6 +178,7 @@ async fn init_with_many_failed_rows(fixture: &mut Fixture) {
     fixture.admin_command(&["init", "--existing", "send"]);
 }
 
+/// Here and in the next test, the one other kept row is event 3, whose status is NULL.
 async fn a_row_that_is_reset_after_polling_is_kept(mut fixture: Fixture) -> ScenarioResult {
     insert_rows_with_each_status(&mut fixture).await;
     fixture.set_source_option("mode", "table");
@@ -218,7 +224,8 @@ async fn expect_reset_row_is_kept(fixture: Fixture, case: ResetCase) -> Scenario
     fixture.run_sql("UPDATE outbox SET status = 'PENDING' WHERE payload = '2'").await;
     if let Some(migration) = case.migration {
         fixture.run_sql(migration).await;
-        // Wait until the stored state, in the column `resend`, no longer records the rows by their highest order value.
+        // Wait until the relay no longer records the rows by their highest order value (`max_order`). Despite its name, the column `resend`
+        // holds the stored state of each table.
         fixture
             .wait_for_sql(
                 "NOT EXISTS (SELECT FROM pgoutbox.relay WHERE resend::text ~ 'max_order')",

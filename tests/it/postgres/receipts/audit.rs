@@ -13,6 +13,9 @@
 //! slot, or `table` to poll. `with_short_waits` shortens the relay's backoff and its waits before it parks or audits. In the JSON
 //! of `audit`, `compared` counts the rows that were checked for a receipt, and `omitted` lists the tables that were not audited.
 //! An operator *accepts* an unaccounted row to give it up as undelivered, which lets retention delete it.
+//!
+//! `pgoutbox wait` exits with code 0 once the existing rows are processed, and with 1 if one is parked or unaccounted. `pgoutbox audit`
+//! exits with 1 if it lists a row. Their messages call processed rows *published*.
 
 use serde_json::json;
 
@@ -141,8 +144,8 @@ async fn a_partition_is_dropped_only_if_its_rows_have_receipts(server: Server) {
     );
 
     // Move the receipt horizon into the past, so that the backdated rows need receipts. The horizon is stored as `"time"` in
-    // the JSON column `resend` of the row `<slot>/state`. The statement also sets `epoch` to its own transaction ID, because the
-    // relay would otherwise detect the manual edit and refuse to start.
+    // the JSON column `resend` of the row `<slot>/state`. In that row, `epoch` must be the ID of the transaction that last wrote it.
+    // The statement sets it accordingly, because the relay would otherwise detect the manual edit and refuse to start.
     outbox
         .run_sql(r#"UPDATE pgoutbox.relay SET epoch = pg_current_xact_id()::text::bigint, resend = regexp_replace(resend::text, '"time": "[^"]+"', '"time": "2020-01-01T00:00:00Z"', 'g')::jsonb WHERE slot LIKE '%/state'"#)
         .await;
@@ -269,10 +272,12 @@ async fn outbox_with_unaccounted_row(server: Server) -> Outbox {
 async fn a_listed_row_survives_revoked_grants_and_a_new_id_type(server: Server) {
     let outbox = outbox_with_unaccounted_row(server).await;
     outbox.assert_exit_and_output("audit", 1, &["pgoutbox audit -c "]);
+    // Retention must keep row 2 even if the relay's role can no longer write receipts.
     outbox.run_sql("REVOKE INSERT ON pgoutbox.receipts FROM $name").await;
     outbox.clean_until_remaining_ids("2").await;
     outbox.assert_exit_and_output("wait", 1, &["without a receipt"]);
 
+    // If the role cannot read them either, `clean` fails, and suggests the missing grant.
     outbox.run_sql("REVOKE ALL ON pgoutbox.receipts FROM $name").await;
     let (code, text) = outbox.run_command("clean --keep 1ms");
     assert_eq!(code, 1, "{text}");

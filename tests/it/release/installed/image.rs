@@ -1,5 +1,8 @@
 //! Tests the container image without a container engine. The relay runs in a chroot that has only the image's files,
 //! as the image's user and with a read-only root file system.
+//!
+//! `dist_artifact` finds a file that `make dist` has built, by the end of its name. `assert_prints_an_event` starts the given command,
+//! and inserts events until it prints one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -132,12 +135,13 @@ async fn kafka_tls_uses_the_ca_bundle_of_each_distribution() {
         let output = image.command(&settings, "check").output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
-    // The broker's certificate is from a private CA, so `check` fails until a bundle contains that CA.
+    // The broker's certificate is from a private CA, so `check` must reject the broker as a stranger until a bundle contains that CA.
     let (code_without_ca, _) = check();
     assert_eq!(code_without_ca, Some(1), "a stranger is trusted");
 
     for bundle in CA_BUNDLE_PATHS {
-        // Remove the earlier bundles, so that only the current path can supply the CA. `check` writes its configuration again.
+        // Remove the earlier bundles, so that only the current path can supply the CA. This also deletes the configuration file, which
+        // `image.command` writes again for each run.
         fs::remove_dir_all(image.root().join("etc")).unwrap();
         image.write(bundle, &fs::read_to_string(certificates.ca_certificate()).unwrap());
         let (code, lines) = check();

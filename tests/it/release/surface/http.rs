@@ -28,7 +28,7 @@ async fn routes_match_the_list(server: Server) {
 
     let mut observed = Entries::new();
     for path in paths {
-        // A POST needs a valid body. `"refresh"` is the harmless request that the relay store the events that it holds in memory.
+        // A POST needs a valid body. `"refresh"` is harmless: it only asks the relay to store the events that it holds in memory.
         for (method, body) in [("GET", ""), ("HEAD", ""), ("POST", "\"refresh\"")] {
             let route = format!("{method} {path}");
             if responds_with_200(settings.http_port(), &route, body).await {

@@ -25,7 +25,8 @@ const MESSAGES_PER_CHECK: usize = 2000;
 async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: RabbitVersion) {
     let rows = small_unless_soak(32_000, 1_000_000);
     let rabbit = Rabbit::create(version, /* name hint */ "a17");
-    // The fixture has an outbox, and a queue `order` that receives the transaction's rows.
+    // The fixture has an outbox, and a queue `order` that receives the transaction's rows. With this short timeout, the server would
+    // disconnect a relay that is too busy to answer it. The checks of the walsender's PID below prove that this never happens.
     let fixture = Fixture::new(rabbit, version, QueueKind::Quorum, |settings| {
         settings.with("source.postgres.wal_sender_timeout", "2s")
     })
@@ -68,6 +69,7 @@ async fn a_crash_within_a_huge_transaction_loses_nothing_over_rabbitmq(version: 
         (database.confirmed().await.unwrap() >= transaction_end).then_some(())
     })
     .await;
+    // Ignoring duplicates, exactly `rows` messages must have arrived, in order within each key.
     assert_in_order(reader.read_to_end().await, rows);
 
     // The background writer's payments, which are numbered from 0, have arrived in order too.

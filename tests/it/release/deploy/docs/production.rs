@@ -67,7 +67,7 @@ async fn the_commands_deploy_a_relay_over_tls() {
     // The page's commands send one test event to a topic of six partitions, and one test alert.
     let topics = Topics::named(&kafka.brokers(), "outbox.event.smoke-test");
     assert_eq!(Reader::new(&topics).read_to_end().len(), 1, "{output}");
-    // The empty suffix selects the topic with exactly the name above.
+    // `partitions` appends its argument to the name above, and returns that topic's partition count.
     assert_eq!(topics.partitions(""), 6);
     let alerts = format!("{:?}", alertmanager.requests());
     assert!(alerts.contains("PgoutboxTest"), "{alerts}");

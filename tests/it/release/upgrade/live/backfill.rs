@@ -18,7 +18,8 @@ use crate::release::upgrade::deployment::run_successfully;
 use crate::release::upgrade::scenario::Scenario;
 use crate::support::{Relay, Settings};
 
-// Each scenario runs in the listed source modes, against every release whose stored state has at least that format.
+// Each scenario runs against every release whose stored state has at least the format version `min_state_format`. A pair such as
+// `wal = Wal` gives the name of a generated test, and the source mode in which it runs.
 scenarios! {
     a_backfill_of_existing_rows_resumes: min_state_format = 1, wal = Wal, polling = Polling;
     a_filtered_backfill_resumes: min_state_format = 1, wal = Wal, polling = Polling;
@@ -88,7 +89,8 @@ async fn a_backfill_survives_a_rollback(mut scenario: Scenario) {
         .await;
     scenario.insert_events("outbox", "live", 9001..=9010).await;
 
-    // A release whose state format is older than version 2 restarts the backfill. The others continue it.
+    // A release whose state format is older than version 2 restarts the backfill, so wait until it has passed the first page again.
+    // The others continue from the stored cursor, so only their halt is awaited.
     let sent_again = if scenario.release.state_format() < 2 { EVENTS_PAST_FIRST_PAGE } else { 0 };
     scenario.stop(run_until_halted(scenario.released_settings(), sent_again).await, "TERM").await;
     // At worst, the rollback and the second upgrade each repeat all 6,500 early events.
@@ -150,6 +152,7 @@ async fn upgrade_halfway(mut scenario: Scenario) {
 /// Starts a relay, and returns it once it has halted at the first late event and printed at least `count` early ones.
 async fn run_until_halted(settings: Settings, count: usize) -> Relay {
     let routes = json!([{"match": {"event_type": "early"}, "sink": "out"}]);
+    // With `halting`, an event without a route halts the relay instead of being parked.
     let mut relay = Relay::start(&settings.with("routes", routes).halting());
     relay.wait_state("halted").await;
     relay.wait_printed(count).await;
