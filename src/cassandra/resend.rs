@@ -24,7 +24,7 @@ use crate::primitives::failure::Failure;
 /// Decides which rows of one topic to resend. It must be given all rows in order, from the request's start.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// The keys of the rows selected so far.
+    /// The set of the keys of the rows selected so far. A later row with one of these keys is a follower.
     keys: Followers,
     /// The number of followers so far.
     followers: u64,
@@ -50,7 +50,8 @@ impl Selection {
     ) -> bool {
         let key = outbox.key(row);
         let time = row.id.offset.time();
-        // A request that names stray rows selects no others. `convert` turns the sortable offset back into the column's UUID.
+        // The row must pass every filter that the request has. A request that names stray rows selects no others. The relay keeps offsets
+        // in a form that sorts like the table's rows, and `convert` restores the original UUID, which is the event ID.
         let is_selected = may_select
             && (request.extension.strays.is_empty() || row.bucket.is_stray)
             && (request.ids.is_empty()
@@ -116,7 +117,8 @@ pub async fn count(
 ) -> Result<ResendCount, Failure> {
     let GroupConnection { outbox, registry, group } = connected;
     let mut count = ResendCount::default();
-    // The group is the set of relays that share the outbox. Each stores its progress in its lease row.
+    // The group has one relay per shard. `relay_states` returns the Cassandra partition with each relay's stored state, whose lease row
+    // also holds that relay's progress.
     for (shard, relay) in Shard::all(group.shards).zip(registry.relay_states(group)) {
         let progress = connected.read_lease(&relay).await?.progress;
         for topic in request.from.keys() {

@@ -64,7 +64,7 @@ impl<'a> ParseContext<'a> {
 
     /// Expands the environment variables in `text` for `config show`.
     ///
-    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. So is a reference to an unset variable.
+    /// `${file:…}` is left as it is, because a file is assumed to hold a secret. A reference to an unset variable is left too.
     /// A reference is also kept if its value contains a `$`, or if a `$` directly precedes it. Substituting the value could then form
     /// a new `${…}` or `$$`, and the output would mean something else when it is parsed again.
     pub(super) fn expand_for_display(&self, text: &str) -> String {
@@ -360,6 +360,7 @@ mod tests {
         let literal = |text: &str| TemplatePart::Literal(text.to_owned());
         let filters = Vec::new();
         let placeholder = TemplatePart::Placeholder("event_type".to_owned(), filters);
+        // The leading `$$` becomes one `$`, which the variable's value `${id}` and a dot follow in the same literal.
         assert_eq!(template.unwrap().parts, [literal("$${id}."), placeholder, literal("$.$")]);
     }
 }

@@ -7,6 +7,11 @@
 //!
 //! The ID is fetched once, before the first event. An event that is sent twice therefore has the same prefix both times. That also holds
 //! across a restart, if the configuration names a fixed version of the schema.
+//!
+//! - `client` sends the requests to a Confluent or Apicurio registry.
+//! - `versions` fetches and compiles the versions of one subject that a route may use.
+//! - `load` does that for all routes before the first event. Its [`avro_by_id`] fetches one schema, to decode a record that has its ID.
+//! - `refresh` polls for new versions and subjects while the relay runs.
 
 mod client;
 mod versions;
@@ -136,6 +141,7 @@ mod tests {
         check(Some("PROTOBUF"), Some(&[0]), &[0]);
         // The number of indexes precedes them, and zigzag encoding doubles every number.
         check(Some("PROTOBUF"), Some(&[1, 0]), &[4, 2, 0]);
+        // 64 doubles to 128, which takes two bytes as a varint.
         check(Some("PROTOBUF"), Some(&[64]), &[2, 0x80, 1]);
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! Nothing is cached, so each new client connection picks up renewed certificate files. A parameter named `setting`
 //! is the configuration key of a file, for use in messages.
+//!
+//! The submodule `pinned` has a verifier that trusts one given server certificate, whatever its issuer. CLI commands use it to reach
+//! the relay's HTTP endpoint.
 
 mod pinned;
 

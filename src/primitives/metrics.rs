@@ -61,8 +61,8 @@ pub struct Metrics {
     pub events_skipped: IntCounter,
     /// Counts the Cassandra rows that appeared only after the relay had read past their position.
     pub late_events: IntCounter,
-    /// Counts the events that were encoded with an older version of their Avro schema than the version that was the
-    /// registry's latest at the relay's start or last reload.
+    /// Counts the events that were encoded with an outdated version of their Avro schema. A version is outdated if the registry already
+    /// had a newer one when the relay started or last reloaded.
     pub schema_fallbacks: IntCounter,
     /// The version of the pgoutput protocol, or 0 if none is in use.
     pub pgoutput_protocol: IntGauge,

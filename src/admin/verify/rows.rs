@@ -81,7 +81,8 @@ pub(super) struct ComparedRow {
     /// The row's creation time since the Unix epoch, if it has one.
     pub(super) created_micros: Option<i64>,
     pub(super) has_null_payload: bool,
-    /// Whether the row seems to predate the relay's setup. It is used if the event has neither a record nor a receipt.
+    /// Whether the row existed when the relay was set up: certainly, possibly or not. This can explain why an event has neither a Kafka
+    /// record nor a receipt.
     pub(super) evidence: Evidence,
 }
 
@@ -105,6 +106,7 @@ impl RelayStateSnapshot {
                 ))
             })?);
 
+            // These are all events in `pgoutbox.parked`, except for the halted ones.
             for event in parked::settled_events(session, slot).await? {
                 let status =
                     if event.is_given_up { RowStatus::SkippedOrDead } else { RowStatus::Parked };
@@ -126,9 +128,11 @@ impl RelayStateSnapshot {
             // The snapshot means nothing if the state is not trusted, which is the case if it was restored from a dump.
             let predates_relay = match &stored.row.published_from {
                 Some(snapshot) if stored.is_trusted => {
-                    // A `Progress` covers a row if the row's `xmin` precedes `horizon`, or if the value of its transaction ID column is
-                    // visible in the snapshot. With such a column, the snapshot decides about the transactions from its `xmin` on.
-                    // Without one, only `horizon` applies, so it is set to cover every transaction that had begun by the setup.
+                    // Express the setup as a `Progress`, to reuse its SQL. That covers a row if the row's `xmin` precedes `horizon`,
+                    // or if the value of its transaction ID column is visible in the snapshot.
+                    //
+                    // - With such a column, `horizon` need only cover the transactions before the oldest one that was running at the setup.
+                    // - Without one, only `horizon` applies, so it is set to cover every transaction that had begun by the setup.
                     let progress_at_setup = Progress {
                         horizon: if table.xid_column.is_some() {
                             snapshot.xmin()

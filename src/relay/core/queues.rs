@@ -6,7 +6,7 @@
 //! Keys that wait for one destination for the same reason, their *cause*, form a *group*. A *retry* is one attempt to deliver
 //! a key's held events, or one *page* of its stored events, which is first *loaded* from the store.
 //!
-//! An idle key is also on a list, from which the keys to retry are chosen:
+//! Each blocked key has one of these states. Unless it is being retried, it is also on a list, where it waits for its next step:
 //!
 //! | [`KeyState`] | The key | Its list |
 //! |---|---|---|
@@ -72,6 +72,7 @@ pub use self::capacity::LoadCapacity;
 use self::catch_up::CatchUpObserver;
 use self::copies::StoredCopy;
 use self::groups::FailureGroups;
+// `waiting_behind_failure` builds the failure that is shown for an event that only waits behind a rejected one.
 pub use self::groups::{Cause, GroupId, waiting_behind_failure};
 pub use self::held::HeldEvent;
 use self::held::HeldEvents;
@@ -82,8 +83,11 @@ use self::replay::Replay;
 use self::retries::Retries;
 pub use self::retries::RetryId;
 use self::schedule::KeyRetryBudgets;
+// A *probe* is a retry that tests whether a failing destination has recovered.
 pub use self::schedule::MAX_PROBES_PER_SINK;
+// This is the error code of an event that waits for its schema to be reloaded.
 pub use self::schema_wait::SCHEMA_REFRESH;
+// `Flush` selects which held events to write to the store.
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
 use crate::outbox::Place;
@@ -105,8 +109,9 @@ pub struct Queues {
     due: VecDeque<QueueId>,
     /// The keys in [`KeyState::Stale`].
     stale: Vec<QueueId>,
-    /// An operator's request to retry or skip events has failed, and may or may not have changed the store. The store must
-    /// be read again, and a key that is being retried then counts as stale even if its number of stored events matches.
+    /// Whether an operator's request to retry or skip events has failed, so that it is unknown whether it changed the store. The store
+    /// must then be read again. That read makes every key that is being retried stale, because it can compare only the number of such a
+    /// key's stored events, which may match even though the events differ.
     pub has_uncertain_change: bool,
     /// The retries that are running.
     retries: Retries,
@@ -114,10 +119,10 @@ pub struct Queues {
     budgets: KeyRetryBudgets,
     /// Limits the memory of loaded events.
     capacity: LoadCapacity,
-    /// How many pages were loaded in this session for groups whose destination has recovered. Each such group remembers the
-    /// value at its latest page, and the one with the lowest value loads next, so that they take turns.
+    /// A counter by which the groups whose destination has recovered take turns. Whenever such a group loads a page, the counter
+    /// increases, and the group remembers its value. The group with the lowest value has waited longest, and loads next.
     turns_taken: u64,
-    /// The average size in bytes of the events of the latest load, from which the next one is planned.
+    /// The average size in bytes of the events of the latest load, which is used to estimate the memory that the next load needs.
     recent_event_size: usize,
     /// The start of the session. It is `None` only in a default value.
     started_at: Option<Instant>,
@@ -192,7 +197,8 @@ impl Queues {
                     self.groups.get_mut(key.group).waiting.retain(|it| *it != id);
                     self.set_state(id, group, KeyState::Waiting, backoff);
                 }
-                // The page that is being sent has events that are newer than the rejected one, and must not overtake it.
+                // The page that is being sent has newer events than the rejected one. Take them back from the sink, so that they do not
+                // overtake it.
                 KeyState::Sending(retry) if self.precedes_page(id, event.place) => {
                     self.transition(id, key.group, KeyState::Recalling(retry));
                 }

@@ -1,6 +1,13 @@
 //! Tests delivery receipts, and the commands `audit`, `trace` and `wait` (docs/receipts.md).
 //!
-//! This file holds the fixture that the submodules share.
+//! This file holds the fixture that the submodules share. They test:
+//!
+//! - `audit`: that a processed row without a receipt is kept and reported;
+//! - `background`: the audit that a running relay performs;
+//! - `exemptions`: which rows need no receipt after a failure to store receipts;
+//! - `identity`: that a receipt belongs to exactly one row, even if IDs repeat;
+//! - `lifecycle`: how receipts are set up, turned off, expired and dropped;
+//! - `trace`: the output of `trace`, and the exit codes of `wait`.
 
 mod audit;
 mod background;
@@ -118,8 +125,10 @@ impl Outbox {
     /// Waits until the stored progress of every shard covers all rows.
     async fn wait_processed(&self) {
         let xid = self.query_value("SELECT max(xid) FROM outbox").await;
-        // Each shard stores its state in the row `<slot>/state`. The JSON in `polled` has the progress, a snapshot that must see the
-        // newest row's transaction. Despite its name, the column `resend` has an entry per table there, and none may be pinned.
+        // Each shard stores its state in the row `<slot>/state`, in two JSON columns whose names do not describe this use:
+        //
+        // - `polled` has the progress, a snapshot in which the newest row's transaction must be visible.
+        // - `resend` has an entry per table. No table may be pinned, because the progress would not apply to it.
         let query = format!(
             "SELECT bool_and(pg_visible_in_snapshot('{xid}', (polled::jsonb #>> '{{progress,snapshot}}')::pg_snapshot)
                              AND NOT jsonb_path_exists(resend, '$.tables.*.pin'))

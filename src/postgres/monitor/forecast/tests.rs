@@ -18,7 +18,7 @@ struct Server {
     now: Duration,
     wal_end: u64,
     restart_lsn: u64,
-    /// The slot's `confirmed_flush_lsn`. With `None`, the forecast assumes that a client reads the slot.
+    /// The slot's `confirmed_flush_lsn`, whose movement tells the forecaster that a client reads the slot. With `None`, it assumes so.
     confirmed: Option<u64>,
     limit: u64,
 }
@@ -62,7 +62,7 @@ fn steady_growth_is_forecast_to_the_second() {
     let mut server = Server::new(1000 * MIB);
     let forecast: Vec<_> = (0..10).map(|_| server.write_and_forecast(5 * MIB)).collect();
     assert_eq!(forecast[..5], [None; 5], "too early");
-    // The WAL grows by 1 MiB/s, and 970 MiB remain after the sixth sample.
+    // The WAL grows by 1 MiB/s, and 970 MiB remain after the sixth sample. Four samples later, 950 MiB remain.
     assert_eq!(forecast[5], Some(970.0));
     assert_eq!(forecast[9], Some(950.0));
 }

@@ -160,7 +160,7 @@ impl Ledger {
 
     /// Writes everything that is settled. Safe to cancel.
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // An earlier write may have been canceled before it got to this call.
+        // `write_marks` normally ends with this call, but an earlier write may have been canceled before reaching it.
         self.leave_repeated_keys_unmarked();
         let now = Instant::now();
         let settled_count = self.settled_steps().count();
@@ -192,16 +192,17 @@ impl Ledger {
     }
 
     async fn write_marks(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        // `holder` is this session's proof that it owns the relay, so that no row is marked once another instance has taken over.
         let written = self.mark_queue.write(session, &self.owner.holder).await;
         self.leave_repeated_keys_unmarked();
         written
     }
 
-    /// Keeps the order of a key whose row is read a second time.
+    /// Leaves a key's later rows unmarked if one of its rows will be read again, so that the key still ends on its newest event.
     ///
     /// If another client updates a row before it is marked, [`MarkQueue`] may have to leave it unmarked, so that the poller reads it
-    /// again. The row's key is then *repeated*: its later rows must be read again too. This removes those rows from the queued pages,
-    /// so that they stay unmarked.
+    /// again. The row's key is then *repeated*: its later rows must be read again too. This method removes those rows from the queued
+    /// pages, so that they are not marked.
     ///
     /// It must run before more rows are added to `mark_queue`, which would mark them.
     fn leave_repeated_keys_unmarked(&mut self) {

@@ -42,6 +42,8 @@ pub(super) fn start(
     let slot = match &source.slot {
         Some(slot) => slot.clone(),
         None => {
+            // A new temporary slot begins at the end of the WAL, and so misses the events since the previous session. With `slot_to_copy`,
+            // it begins at the position of that existing slot instead.
             if resume.is_some() && subscription.slot_to_copy.is_none() {
                 warn!(
                     "events committed while disconnected are not captured because `slot` is not \
@@ -53,7 +55,7 @@ pub(super) fn start(
     };
 
     let start = resume_at(resume, &server);
-    // The server starts at the later of the two positions. This value is only logged.
+    // The server starts at the requested position or at the slot's own, whichever is later. `from` is only used for the log.
     let from = start.lsn().max(read_confirmed_position(&mut connection, &slot)?);
     let sql = start_replication_sql(&slot, start, source, subscription.protocol);
     let max_message = source.limits.max_event_size;
@@ -79,12 +81,15 @@ fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failur
     let mut connection =
         Connection::connect(settings, application_name, source.wal_sender_timeout)?;
     let server = connection.identify()?;
-    // Measure the round-trip time, which determines how the stream delays its socket reads to batch more data.
+    // The stream briefly delays its socket reads, so that each returns more data. This adapts that delay to the measured round-trip time.
     connection.tune_read_pacing()?;
     Ok((connection, server))
 }
 
-/// Ends `stream`, which the server `previous` has sent up to `position`, and continues from there with a new walsender.
+/// Ends `stream`, and continues it with a new walsender that uses this version of the pgoutput `protocol`.
+///
+/// `previous` identifies the old stream's server, and `position` is how far that stream was received. Fails if the new connection
+/// reaches a server on which that position is not valid.
 pub(super) fn reconnect(
     subscription: &Subscription,
     (stream, previous, position): (&mut Stream, &Identity, Position),

@@ -44,7 +44,8 @@ impl State {
         let mut entries = self.registry.tables.iter();
         let (&parent_oid, parent) =
             entries.find(|(_, entry)| entry.partitions.contains_key(&table.oid))?;
-        // `filter` is the SQL condition for the rows that are this relay's events.
+        // The parent's progress does not say which rows were sent if the parent is polled by its status column. It also covers only the
+        // rows that meet the parent's `filter`, the SQL condition for this relay's events, so another filter could select unsent rows.
         if parent.mark.is_some() || parent.filter != table.filter {
             return None;
         }

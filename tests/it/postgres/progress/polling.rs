@@ -17,7 +17,8 @@ use super::fixture::{
 };
 use crate::support::{Refusal, Relay, code_spans, run_to_end, wait_until};
 
-// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail.
+// `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail. `skip_flush` sends polled rows before their
+// commits are flushed to disk, and `share_mark` lets two polling relays use the same status column.
 scenarios!(
     a_commit_is_flushed_before_its_event_is_sent unless "skip_flush",
     a_status_column_has_one_owner unless "share_mark",
@@ -93,7 +94,7 @@ async fn a_status_column_has_one_owner(mut fixture: Fixture) -> ScenarioResult {
     let (is_accepted, output) =
         fixture.try_admin_command(&fixture.second_relay_settings(), &["init"]);
     expect_equal(&is_accepted, &false)?;
-    // The fix suggests a separate status column for the second relay.
+    // The fix suggests a separate status column for the second relay, named after that relay's slot, `second`.
     assert!(output.contains("ADD COLUMN \"second_sent_at\""), "{output}");
     Ok(())
 }
@@ -143,7 +144,8 @@ async fn a_locked_row_holds_back_a_bounded_number_of_marks(mut fixture: Fixture)
         .await;
     let _lock = fixture.open_transaction("SELECT FROM outbox WHERE seq = 1 FOR UPDATE").await;
     let relay = fixture.start_relay().await;
-    // A restart would redeliver the locked row. The newest row stays unmarked, so that the key would still end on it.
+    // A restart would redeliver the locked, unmarked row 1. The newest row stays unmarked too, so that it would be redelivered last, and
+    // consumers would not end on an old event.
     fixture.wait_for_sql("SELECT array_agg(seq ORDER BY seq) = '{1,1001}' FROM outbox WHERE processed_at IS NULL").await;
     expect_first_deliveries(&relay, &all).await
 }
@@ -170,6 +172,7 @@ async fn a_failing_mark_is_reported_and_repeats_no_event(mut fixture: Fixture) -
     expect_equal(&delivered_numbers(&relay), &[1, 2, 3])
 }
 
+/// Without `seq`, no column orders the rows of one transaction, because their IDs are random UUIDs. They must still arrive as inserted.
 async fn a_transaction_keeps_its_order_with_random_ids(mut fixture: Fixture) -> ScenarioResult {
     fixture.poll_by_status_column().await;
     fixture.run_sql("ALTER TABLE outbox DROP seq").await;
@@ -230,6 +233,7 @@ async fn unprocessed_rows_come_first_after_the_fix_restores_the_polling_columns(
     expect_equal(&refusal.fix.contains("sends its delivered rows again"), &true)
 }
 
+/// Event 2 is written just before the column is replaced, so its new `xid` is NULL. It must still be sent before event 3.
 async fn unprocessed_rows_come_first_after_the_xid_column_is_replaced(
     mut fixture: Fixture,
 ) -> ScenarioResult {

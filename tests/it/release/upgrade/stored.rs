@@ -1,14 +1,14 @@
 //! Tests upgrades from the recorded schema and state of each release, without running the released binaries.
 //!
-//! In a recorded state, the release has delivered the *seeded* orders and shipments. If it has those features, it has
-//! also parked the seeded payments, and was stopped in the middle of resending the shipments.
+//! In a recorded state, the release has delivered the orders and shipments of a fixed set of events, the *seed*. A release that
+//! supports parking and resends has also parked the seed's payments, and was stopped in the middle of resending the shipments.
 //!
 //! A `Deployment` has the test's database, topics and settings. `fixture::load` restores the recorded state into it, and
 //! `migrate` runs the current binary's `init`. Its `workload(n)` writes `n` transactions, and returns the *history* of their
 //! events.
 //!
-//! Kafka rejects the payments until `drain_parked_and_resend`, which then waits for them and for the end of the resend. A
-//! slot has the name of its database.
+//! Kafka rejects the payments at first. `drain_parked_and_resend` makes it accept them, and waits for their delivery and for the end of
+//! the resend. A slot has the name of its database.
 
 use serde_json::Value;
 
@@ -111,13 +111,15 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     let resent_before = fixture::load(&deployment).await;
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
-    // Only the binary is replaced. Events that the release delivered are not in the history and must not arrive.
+    // First replace only the binary, without migrating the schema. Events that the release delivered are not in the history,
+    // and must not arrive.
     let mut history = write_events().await;
     let relay = deployment.start_current().await;
     deployment.wait_for_orders(&history);
     deployment.drain_parked_and_resend().await;
     if release.parks_and_resends() {
         history.merge(deployment.seed_history().await.of_type("payment"));
+        // Together, the release and the current binary must have resent every shipment.
         let resent = deployment.resent_shipments().await;
         assert_eq!(resent.union(&resent_before).count(), SEEDED_SHIPMENTS);
         assert!(resent.len() < SEEDED_SHIPMENTS, "the resend restarted from the beginning");

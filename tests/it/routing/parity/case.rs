@@ -51,7 +51,7 @@ struct Difference {
     /// The text with which the summary of `pgoutbox import` must announce the difference.
     #[serde(default)]
     reported: Option<String>,
-    /// The IDs of the records that `ours` applies to. If it is empty, `ours` applies to all.
+    /// The IDs of the records whose fields differ as the next field, `ours`, describes. An empty list means all records.
     #[serde(default)]
     ids: Vec<u64>,
     /// Maps the name of each record field that differs to the value that pgoutbox sends.

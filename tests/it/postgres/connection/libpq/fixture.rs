@@ -14,8 +14,12 @@ use tokio::task::block_in_place;
 use super::files::{Leaf, TlsFiles};
 use crate::support::{PrivatePostgres, Server, Sql, wait_until};
 
-/// The server's access rules. Each role is named after how it logs in: `anyhow` with or without TLS, `twofold` by a method that
-/// depends on TLS, and `exposed` with a cleartext password on an unencrypted connection. The last rule applies to `scram`.
+/// The server's access rules. Each role is named after how it logs in:
+///
+/// - `anyhow` may connect with or without TLS, `plain` only without it, and `encrypted` only with it. None needs a password.
+/// - `hashed` uses MD5, `clear` a cleartext password, `certified` a client certificate, and `scram` the last rule's SCRAM.
+/// - `twofold` needs SCRAM with TLS, but no password without it.
+/// - `exposed` must send a cleartext password on an unencrypted connection.
 const PG_HBA_CONF: &str = "\
 host      all anyhow    all trust
 hostnossl all plain     all trust
