@@ -4,6 +4,7 @@
 //! with read-only queries. They are routed as `run` routes them.
 //! The command connects to no broker, and changes neither the relay's slot nor its state.
 
+// Routes, filters and formats one event.
 mod event;
 
 use std::process::ExitCode;

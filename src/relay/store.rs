@@ -26,8 +26,8 @@ use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::sink::Recoveries;
 
-/// The capacity of the job queue and the answer queue. It is ample, because the core awaits at most one job of each
-/// kind, or two writes of receipts.
+/// The capacity of the job queue and the answer queue. It is ample, because the core awaits the answers of at most two writes of
+/// receipts, and of one job of each other kind.
 const QUEUE_CAPACITY: usize = 64;
 
 #[derive(Debug)]

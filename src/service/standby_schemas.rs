@@ -45,12 +45,13 @@ pub(super) async fn wait_until_outdated(
 
         let began = Instant::now();
         let is_standby_now = is_standby();
+        // There is nothing to compare with until the relay has loaded its schemas.
         let Some(loaded) = loaded.get() else { continue };
         if !was_standby && !is_standby_now {
             continue;
         }
 
-        // Loading stores the schemas in the routes, so it gets a copy. For a standby, it fetches only the latest versions.
+        // `load` stores the schemas in the routes, so give it a copy of them. With `Standby`, it fetches only the latest versions.
         let mut routes = config.routes.clone();
         match Box::pin(registry::load(&mut routes, registry::LoadPurpose::Standby)).await {
             Ok(latest) => {

@@ -1,4 +1,16 @@
 //! Tests how rows become messages: routes, message formats, schemas, trace propagation and parity with Debezium.
+//!
+//! | Module | Tests |
+//! |---|---|
+//! | `events` | Column types, nulls and destinations |
+//! | `schema` | The setting `schema`, which puts a registered schema's ID before the unchanged payload |
+//! | `schema_evolution` | Schemas that change in the registry while the relay runs |
+//! | `parity` | That an imported Debezium configuration produces the same records as Debezium |
+//! | `frameworks` | The outbox tables of other frameworks |
+//! | `avro` | The Avro encoding of messages |
+//! | `real_registry` | The scenarios that need a real schema registry, which they share |
+//! | `validation` | The validation of payloads against local schema files |
+//! | `spans` | The propagation of trace contexts, and the export of OpenTelemetry spans |
 
 pub(crate) mod events;
 pub(crate) mod schema;

@@ -6,6 +6,7 @@
 //!
 //! `facts` has what the checks know about each event, by ID. `coverage` counts the situations that were reached, and
 //! `coverage.exempt(reason, n)` counts `n` events that a check has excused.
+//! `ensure!(Resend, condition, …)` returns a violation of the check `Resend` unless the condition holds.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ impl World<'_> {
             return Ok(true);
         }
 
-        // These are the messages of the same resend, destination and key.
+        // These are the earlier messages of the same resend, destination and key. `resend_header` identifies the resend.
         let earlier = || {
             self.messages.iter().filter(|other| {
                 other.resend_header == message.resend_header
@@ -34,7 +35,7 @@ impl World<'_> {
                     && self.wal.events[other.event].key == key
             })
         };
-        // The simulated webhook takes RabbitMQ's place.
+        // With the setting `Webhook`, the sink that is labeled `RabbitMq` simulates a webhook.
         let deduplicates = self.has_setting(Setting::Webhook) && message.broker == Broker::RabbitMq;
         if earlier().any(|it| it.event == id) {
             return Ok(!deduplicates);

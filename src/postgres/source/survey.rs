@@ -4,7 +4,9 @@
 //! Surveys run in background tasks, so that an open transaction on one table does not delay the others.
 //! [`Survey`](crate::postgres::source::progress::Survey) decides their steps.
 
+// Has the queries that measure a table's unprocessed rows.
 mod measure;
+// Runs a batch of surveys on one connection, in a background task.
 mod task;
 
 use std::collections::HashMap;

@@ -162,6 +162,7 @@ impl RelayRow {
         let progress = self.progress(self.published_to.clone().unwrap_or_default());
         let Some(polled) = &self.polled else {
             let confirmed = self.confirmed.unwrap_or_default();
+            // The relay cannot have confirmed more than `slot_limit`. Capping the position reveals a slot that another client has moved.
             let position = self.slot_limit.map_or(confirmed, |limit| limit.min(confirmed));
             return Checkpoint {
                 position,
@@ -196,6 +197,7 @@ impl RelayRow {
 
     /// Returns a snapshot that sees all transactions up to the one that last wrote this row.
     fn snapshot_at_last_write(&self) -> PgSnapshot {
+        // `widen_xid` extends the row's 32-bit `xmin` to 64 bits. Adding 1 makes the snapshot see that transaction too.
         PgSnapshot::before(self.now.widen_xid(self.row_version) + 1)
     }
 
@@ -207,8 +209,8 @@ impl RelayRow {
         // The publication must have covered the table since the stored snapshot. If there is none, use the relay's last write
         // instead, because the relay may have ignored the streamed rows of a table that was added to the publication later.
         let snapshot = self.published_to.clone().unwrap_or_else(|| self.snapshot_at_last_write());
-        // These transactions wrote the catalog rows that publish the table. An ID that seems to be in the future is from
-        // before a wraparound.
+        // These transactions wrote the catalog rows that publish the table, so they have committed. If even the current snapshot does not
+        // see one of them, its ID only looks new because of a wraparound, and it counts as old.
         let mut coverage_xids = table.coverage_xids.iter().map(|xid| self.now.widen_xid(*xid));
         let coverage_predates_snapshot =
             coverage_xids.all(|xid| snapshot.sees(xid) || !self.now.sees(xid));
@@ -289,6 +291,7 @@ impl RelayRow {
                 }
             });
         let unread_rows = match &polled.round {
+            // The round's cursor does not apply to a table that is behind the others, and so has a snapshot of its own.
             Some(round) if table_snapshot.is_none() => round.unread_rows(table),
             _ => None,
         };

@@ -41,7 +41,8 @@ impl StatusView<'_> {
         // relay counts as halted until a session has read past that position.
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
         let Health { gap, stall, state_error, .. } = self.health;
-        // The stored state counts as lost if its error stalls the source, and is `Definite`, so that retrying cannot help.
+        // The stored state counts as lost, which halts the relay, if an error in accessing it stalls the source and is permanent. The
+        // class `Definite` means that retrying cannot help.
         let lost_state = state_error
             .as_ref()
             .filter(|error| stall.is_some() && error.class() == FailureClass::Definite);
@@ -69,8 +70,8 @@ impl StatusView<'_> {
             return Some(combine(dispatch.sinks().filter_map(SinkDispatcher::state)));
         }
 
-        // A relay with a single sink remembers why that could not connect at startup. This failure stands in for the sink's
-        // own state until the sink first reports one.
+        // If the relay has a single sink that could not connect at startup, this is the reason. It stands in for the sink's own
+        // state until the sink first reports one.
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
         let mut reasons = Vec::new();
         for sink in dispatch.sinks() {
@@ -187,7 +188,8 @@ impl StatusView<'_> {
 
         // This is set if the store of parked events is full, or its last write has failed.
         let write_failure = queues.write_failure();
-        // Parking writes to the database, so in a total outage it is capped at a fraction of the WAL that it releases.
+        // In a total outage, events are parked only so that the slot can release WAL. Parking writes WAL itself, so the parked bytes
+        // are then capped at a fraction of the released WAL.
         // `fits_cap` says that all events in memory can be parked within that cap.
         let can_park = write_failure.is_none()
             && self.parker.has_store()

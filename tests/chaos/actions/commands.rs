@@ -28,6 +28,7 @@ pub fn init(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.run_interruptible_command(relay, &["init"])
 }
 
+/// Runs `pgoutbox recover`, and kills it after a random time limit.
 pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
     let limit = walk.random_command_timeout_ms();
     walk.recover(relay, limit)?;
@@ -52,7 +53,7 @@ pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Checks that `drop` without `--force` discards no undelivered event.
 pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
-    // The walk may need a new relay to replace the dropped one.
+    // The walk may need a new relay to replace the dropped one, so this action is impossible once no relay can be added.
     if walk.relays.len() == MAX_RELAYS {
         return Ok(false);
     }
@@ -67,6 +68,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     // As a side effect, this check reads from the database which events were skipped. It must run before `drop` deletes that record,
     // or those events would look lost.
     walk.check_invariants()?;
+    // These are the numbers of the scheduled events that no relay has moved to the outbox yet.
     let still_scheduled = walk.still_scheduled()?;
     let limit = walk.random_command_timeout_ms();
     let mut output = walk.run_command(relay, &["drop"], limit)?;

@@ -111,6 +111,7 @@ pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
             writer.execute("COMMIT")?;
             Ok(altering.join().map_err(|_| "the migration panicked")??)
         })?;
+        // Tell the walk's checks that the writer's events are committed, and so must be delivered.
         walk.record_commit(&batch.events);
 
         if rewritten {
@@ -165,6 +166,7 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
         let primary_key = walk.sql.value(&format!(
             "SELECT conname FROM pg_constraint WHERE conrelid = '{name}'::regclass AND contype = 'p'"
         ))?;
+        // This SQL renames the table to `name_after_conversion`, creates the partitioned table, and attaches the old one.
         let mut sql = walk.tables[table].conversion_sql(&primary_key);
 
         // Replace the old table with the new one in each publication, and keep its row filter.
@@ -230,6 +232,7 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
     })?;
 
     for relay in walk.live_relays() {
+        // `pgoutbox audit` must find no processed row without a receipt.
         walk.check_audit(relay)?;
     }
     walk.read_all_deliveries()?;

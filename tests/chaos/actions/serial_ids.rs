@@ -25,6 +25,7 @@ pub fn restart_identity(walk: &mut Walk, relay: usize) -> Result<bool> {
         // The walk assigns the serial IDs itself, by counting the table's events from this point on.
         walk.tables[table].events_before_creation_or_truncation = walk.events.len();
         let event_count = 3;
+        // Commit ordinary events to this table. `None` would write logical messages instead.
         walk.write_to(Some(table), Kind::Plain, event_count)
     })
 }
@@ -70,6 +71,7 @@ fn check_reused_ids(
 
     let is_refilled = refill(walk)?;
     if is_refilled {
+        // Trace a sample of up to three new rows. The walk identifies their events by number.
         for number in walk.events_in_table(table)?.into_iter().take(3) {
             walk.check_traced_as_unread(relay, number)?;
         }

@@ -39,7 +39,8 @@ const WRONG_OWNER: &str = "SELECT outbox.relowner::regrole AS wanted, schedule.r
         AND schedule.oid = to_regclass($schedule_name$) AND NOT pg_has_role(outbox.relowner, schedule.relowner, 'USAGE')";
 
 /// Returns a `setval` statement if the sequence would repeat a pending row's `schedule_id`, as after a copy by logical
-/// replication. The margin of a million covers the values that concurrent inserts take before the `setval`.
+/// replication. The margin of a million covers the values that concurrent inserts take before the `setval`. The `CASE` ensures that
+/// the sequence is read only if the role has the privilege for that.
 const STALE_SEQUENCE: &str = "SELECT format('SELECT setval(%L, %s)', sequence, highest + 1000000) AS statement
     FROM pg_get_serial_sequence($schedule_name$, 'schedule_id') AS sequence, (SELECT max(schedule_id) AS highest FROM $schedule$) AS pending
     WHERE CASE WHEN has_sequence_privilege(sequence, 'SELECT, USAGE') THEN highest > coalesce(pg_sequence_last_value(sequence::regclass), 0) END";
@@ -98,6 +99,8 @@ impl ScheduleTable {
     /// A subscriber that lacks the table could stop replicating, and any other would receive the scheduled events before they are due.
     /// The setting `schedule.allow_published` turns the check off.
     pub fn guarded_create_sql(&self, source: &PostgresConfig) -> String {
+        // The first argument is a query for such a publication. The second is NULL only if the table does not exist yet, so an
+        // existing table passes the check.
         let guard = format!(
             "DECLARE\n    publication text := ({});\nBEGIN\n    IF publication IS NOT NULL AND {} IS NULL THEN\n        \
              RAISE 'publication % would include the schedule table; prepare its subscribers, then set `schedule: {{allow_published: true}}`', \

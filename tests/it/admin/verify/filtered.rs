@@ -63,7 +63,8 @@ async fn rows_that_the_publication_filters_out_are_not_events(server: Server) {
     assert_eq!(reader.read_to_end().len(), 6);
     assert!(relay.terminate().await.success());
 
-    // `pgoutbox verify` compares the processed rows with the topic, and must count only those three as events.
+    // `pgoutbox verify` compares the processed rows with the topic, and must count only those three as events. First edit the stopped
+    // relay's stored progress, so that it covers every row.
     record_all_rows_as_processed(&database).await;
     let (passed, report) = verify(&settings, &[]);
     assert!(passed && report["events"] == 3, "{report:#}");

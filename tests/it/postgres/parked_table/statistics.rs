@@ -20,6 +20,7 @@ const EVENT_COUNT: u32 = 6000;
 /// The limit on block accesses per event. An index lookup or insertion touches a few blocks, and an update does several of
 /// each. A full scan of an index touches about 50 blocks, so a plan that scans one for each event exceeds the limit.
 const MAX_BLOCKS_PER_EVENT: i64 = 25;
+/// The limit on the table rows that are read per event. It allows for a few lookups of each event, but not for a scan per event or page.
 const MAX_ROWS_PER_EVENT: i64 = 3;
 
 /// The state of the planner's statistics: never collected, collected when the table had one row, or up to date.
@@ -59,7 +60,8 @@ async fn park_and_drain(server: Server, statistics: Statistics) -> Vec<String> {
     // Each step may read an amount in proportion to the number of events that it handles, which is the second argument.
     meter.end_step("parking", EVENT_COUNT).await;
 
-    // The events were parked for a sink that the configuration does not have, so rerouting changes them all.
+    // `reroute` applies the configured routes to the stored events, as at a restart. The fixture has parked them for a sink that the
+    // configuration does not have, so they all change.
     parked::reroute(session, holder, &config.postgres().unwrap()).await.unwrap();
     if statistics == Statistics::Current {
         analyze().await;

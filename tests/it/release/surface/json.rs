@@ -4,6 +4,9 @@
 //! Many fields appear only in a certain state of the relay, so the scenarios bring about one such state after another.
 //! `database.insert` takes an aggregate type, an aggregate ID and an event number. `wait_parked` and `event_id` identify
 //! events by that number.
+//!
+//! `Entries` is a set of lines, and `read_list` loads one from `tests/surface`. `assert_matches_list` asserts that such a file has exactly
+//! the given entries. `member_paths` returns the path of each field in a JSON document, after a prefix.
 
 use serde_json::{Deserializer, Value, json};
 use tokio::task::block_in_place;

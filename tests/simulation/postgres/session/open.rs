@@ -56,7 +56,8 @@ impl<'a, 'h> Session<'a, 'h> {
         let config = settings.config();
         let slot = *world.server.slot_positions.last().unwrap();
         let mut state = world.stored_state();
-        // The previous session's position holds only if there was no failover or takeover, and its checkpoint has survived.
+        // `resume` is where this process's previous session ended. It is valid only if there was no failover or takeover, and the state
+        // still has the last position that the session `stored`.
         let resume = process.resume.take().filter(|resume| {
             (resume.timeline, resume.epoch) == (world.server.timeline, world.server.data.epoch)
                 && resume.stored <= state.checkpoint.position
@@ -75,6 +76,7 @@ impl<'a, 'h> Session<'a, 'h> {
         let has_usable_slot = true;
         let action =
             next_session(config.source.postgres().unwrap(), &mut state, &catalog, has_usable_slot);
+        // Record in the state whether, and from when, rows need receipts.
         world.prepare_receipts(&mut state);
         let has_switched_to_polling = state.checkpoint.source == StateSource::Tables;
         if has_switched_to_polling {
@@ -85,6 +87,7 @@ impl<'a, 'h> Session<'a, 'h> {
         world.trace(("session", action as u8, slot, state.checkpoint.position));
         world.coverage.record_if(Reached::ReplacedSlot, state.checkpoint.replaced_at.is_some());
         world.coverage.record_if(Reached::Drain, action == progress::SessionAction::Drain);
+        // A drain streams only up to the server's current snapshot.
         let drain = (action == progress::SessionAction::Drain).then(|| snapshot(world));
         let (fence, own_transactions, mut store, mut session_start) =
             take_ownership(world, process, &mut state, &catalog, action);
@@ -112,11 +115,14 @@ impl<'a, 'h> Session<'a, 'h> {
             )
         };
 
+        // Opening the store fences earlier sessions, and returns this session's right to write (`lease`) and a summary of the parked
+        // events. It counts as a write, so the summary's barrier is the end of the WAL after one more record.
         let is_write = true;
         let (lease, mut content) =
             store.open(redelivered_from, &mut Barrier::for_next_job(action, world, is_write));
         content.takes_receipts = world.stores_receipts;
         content.start = session_start.into();
+        // Commit the opened store to the simulated server.
         world.server.execute(server::Change::Parked(Rc::new(store)));
         let source = source.unwrap_or_else(|| {
             Source::Backfill(Box::new(Backfill::new(world, catalog, fence.clone(), start)))
@@ -140,8 +146,12 @@ impl<'a, 'h> Session<'a, 'h> {
     }
 }
 
-/// Stores the state under a new epoch, and prepares the parked events. Returns the session's fence, the transaction of
-/// that write, the store, and the information that the core needs at its start.
+/// Stores the state under a new epoch, and prepares the parked events. Returns:
+///
+/// - the session's *fence*, the epoch and the run of the server for which its writes are valid;
+/// - the list of the relay's own transactions, which so far has only that write of the state;
+/// - the store of parked events;
+/// - the information that the core needs at its start.
 fn take_ownership(
     world: &mut World<'_>,
     process: &mut Process,
@@ -190,8 +200,10 @@ fn take_ownership(
     (fence, own_transactions, store, SessionStart { continues_overlap, ..SessionStart::default() })
 }
 
-/// Records in the stored state which tables have parked events after the checkpoint's position. Backfilled events get earlier places,
-/// and so overtake them. If the slot is then lost, the backfill must be repeated, or an old event would stay its key's last record.
+/// Records in the stored state which tables have parked events after the checkpoint's position.
+///
+/// Backfilled events get earlier places than those, and so are delivered first, even if they are newer. The slot normally corrects that
+/// by streaming the newer events again. If it is lost first, the backfill must be repeated, or a key would end on an old event.
 fn note_overtaken_events(
     world: &mut World<'_>,
     store: &MemoryStore,

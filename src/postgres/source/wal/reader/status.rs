@@ -21,8 +21,8 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// How often the connection is tested while reading is paused. The first test waits this long too, so that after a short
-/// pause, the data that preceded the end of the connection is still read.
+/// How often the connection is tested while reading is paused. The first test waits this long too, because a failed test ends the
+/// session. After a shorter pause, the reader can thus still read the data that the server sent before it closed the connection.
 const CONNECTION_TEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `request_reply` argument for a status update that the server need not answer.
@@ -108,7 +108,8 @@ impl Reader {
         let DueFeedback::Report { request_reply } = self.feedback.due(has_update, now) else {
             return Ok(());
         };
-        // While a reply is outstanding, the guard checks whether the walsender is busy, which extends the timeout.
+        // While a reply is outstanding, give the guard the walsender's PID, and ask it to check whether that process is busy. If it is,
+        // a later call restarts the timeout.
         *link.silent_walsender.lock() =
             self.feedback.awaits_reply().then_some(self.server.walsender_pid);
         if self.feedback.awaits_reply() {
@@ -123,9 +124,9 @@ impl Reader {
         self.progress.set_flushed(confirmed);
         self.feedback.on_report_sent(request_reply, Instant::now());
 
-        // A server that is shutting down keeps asking until its exact position is confirmed. The relay may confirm that only after
-        // storing it, which is no longer possible, so its tagged position stays a byte or two short forever. If those bytes are all
-        // that is missing, disconnect, so that the shutdown can finish.
+        // A server that is shutting down keeps requesting status updates until its exact position is confirmed. The relay may confirm an
+        // exact position only after writing it to the stored state, which the shutdown prevents. It would thus keep reporting a tagged
+        // position, a byte or two short. If those bytes are all that is missing, disconnect, so that the shutdown can finish.
         let was_requested = std::mem::take(&mut self.is_status_requested);
         if was_requested
             && self.channels.link.shutting_down_since.borrow().is_some()
@@ -141,8 +142,9 @@ impl Reader {
     pub(super) fn position_to_report(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
         self.refresh_permit();
-        // If receipts could not be written, a tagged position must signal their loss to the next session. A loss is noted before its
-        // event is confirmed, so reading the notes after `confirmed` cannot miss a loss up to that position.
+        // If receipts could not be written, the position's tag must tell the next session, which then exempts their rows from the audit.
+        // A lost receipt is added to `discarded_receipts` before its event is confirmed. That list is read after `confirmed`, so it
+        // includes every loss up to that position.
         let lacks_receipts =
             self.channels.link.discarded_receipts.get().is_some_and(|it| !it.is_empty());
         self.progress.flush_position(confirmed, lacks_receipts)

@@ -5,6 +5,7 @@
 //!
 //! A `JobRange` is a job with its position. `on_tables` gives it the tables as they are now, and `checkpoint` moves its cursor to a row
 //! within a key. An `IncompleteList` collects the keys and tables that the job records as incomplete.
+//! A job is `Submitted` if it arrives during a session, and `Inherited` if a session finds it already open.
 
 use super::super::completeness::Completeness;
 use super::super::fixture::{KEY, key, row};
@@ -13,14 +14,16 @@ use super::*;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::resend_job::TableLayout;
 
-/// Returns a table with one route, whose hash is 1. The signature stands for the SQL that groups and sorts its rows.
+/// Returns a table whose rows are all selected, and which has one route with the hash 1.
+/// The signature stands for the SQL that groups and sorts its rows.
 fn table(name: &str) -> SelectedTable {
     let name = TableName { schema: "public".to_owned(), table: name.to_owned() };
     let layout = TableLayout { oid: 1, name, signature: "key, place".to_owned() };
     SelectedTable { layout, routes: vec![1], has_all_rows: true }
 }
 
-/// Returns the resend state of `KEY`, which has two rows.
+/// Returns the resend state of `KEY`, which has two rows, at places 1 and 2 within the key. The defaults say that the key has no other
+/// rows, and that no destination lacks any of its events so far.
 fn replay() -> KeyReplay {
     KeyReplay::new(key(), vec![row(1), row(2)], ReplayScope::default(), Completeness::default())
 }
