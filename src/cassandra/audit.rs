@@ -8,6 +8,8 @@
 //! every bucket whose head is misplaced, and stores those with unread rows in the state of shard 0.
 //!
 //! A [`GroupConnection`] gives access to the outbox and to the stored state of the relay's consumer group.
+//! [`rows`] finds the unread rows of one bucket. Its [`settle`] records that an operator has resent such rows or accepted their loss, so
+//! that later audits ignore them.
 
 mod rows;
 
@@ -36,7 +38,7 @@ const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
 const INTERVAL_PER_AUDIT_TIME: u32 = 10;
 /// How often a background audit also lists old rows. That is expensive, because it reads across all tombstones.
 const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The listing of recent rows starts this long before the previous audit began.
+/// The listing of recent rows starts this long (5 minutes) before the previous audit began, so that it also covers late inserts.
 const OVERLAP_MICROS: i64 = 300_000_000;
 /// The maximum number of buckets that an audit stores. A background audit stops once it has found as many.
 const MAX_STORED_BUCKETS: usize = 1000;
@@ -95,7 +97,8 @@ pub async fn run(
     let began = Timestamp::now();
 
     // In the stored result, `checked_at` is when the last finished audit began, and `listed_at` is when the last full
-    // listing began. A change of the topics, partitions or buckets requires a new full listing.
+    // listing began. `scope` describes the configured partition count, bucket names and topics. These decide which rows are misplaced,
+    // so a change requires a new full listing.
     let previous = connected.last_audit_result().await?;
     let scope = format!("{}, topics {}", config.layout(), config.topics.join(" "));
     let mut updated = previous.clone().unwrap_or_default();

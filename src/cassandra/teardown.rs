@@ -1,7 +1,7 @@
 //! Implements `pgoutbox drop` for Cassandra, which removes the state of a consumer group and its relays.
 //!
-//! The group's offsets stay in the application's lock table, from which any consumer can resume. Such a consumer would miss
-//! the parked events, and the *late* rows that were inserted behind the cursor and that no *sweep* has found yet.
+//! The *lock table* is the application's table of consumer offsets. The group's offsets stay there, so any consumer can resume from them.
+//! Such a consumer would miss the parked events, and the *late* rows that were inserted behind the cursor and that no sweep has found yet.
 //!
 //! The *registry* lists the groups. Each shard keeps its state in a [`StatePartition`], including its *lease* (the
 //! exclusive right to read) and a *cursor* per topic (how far it has read). A sweep reads a past period again, and compares it
@@ -42,6 +42,7 @@ impl Teardown {
     /// Connects and looks up the configured group. Returns `None` if the group has no state.
     pub async fn find(config: &CassandraConfig) -> Result<Option<Self>, Failure> {
         let client = Client::connect(config).await?;
+        // No group has any state if the table `pgoutbox_state` does not exist.
         if schema::state(config).describe(&client).await?.is_none() {
             return Ok(None);
         }
@@ -61,7 +62,8 @@ impl Teardown {
         for (index, relay) in (0..).zip(self.registry.relay_states(&self.group)) {
             let Some(row) = LeaseRow::read(&relay).await? else { continue };
             if let Some(holder) = row.holder() {
-                // A crashed relay still owns its lease. Wait for three renewals, which only a running relay would make.
+                // A crashed relay is still recorded as the holder. Only a running relay renews its lease, which changes the row's
+                // `version`, so wait long enough for three renewals. `progress.lease` is the lease's duration.
                 sleep(3 * renewal_interval(row.progress.lease)).await;
                 if LeaseRow::read(&relay)
                     .await?
@@ -136,6 +138,7 @@ impl Teardown {
             let partitions = start.partition_floors(
                 (0..self.config.partitions).filter(|it| shard.owns_partition(*it)),
             );
+            // Read the offsets from where the pending sweeps begin up to the cursor, and count those that the sent log lacks.
             let from = unswept_from(relay, name, topic).await?;
             let mut scan = Scan::new(outbox, name, partitions, Projection::Offsets, from);
             while scan.cursor() < topic.cursor {

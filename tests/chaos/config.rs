@@ -50,7 +50,8 @@ impl Walk<'_> {
         }
         if self.options.old_binary.is_none() {
             source["wal_budget"] = json!("1MiB");
-            // Logical messages cannot be recovered from a table.
+            // With `scenario.messages`, the walk also writes events as logical messages. They have no row, so a backfill could not
+            // recover them after the loss of the slot.
             source["on_slot_lost"] = json!(if self.scenario.messages { "halt" } else { "recover" });
         }
         if relay.polls {
@@ -89,8 +90,8 @@ impl Walk<'_> {
         }
 
         let mut alert_rules = Vec::new();
-        // Spans and alerts are enabled so that the walk can search them for leaked payloads. Like the schedule table, these settings
-        // are used only in walks without an earlier release.
+        // Spans and alerts are enabled so that the walk can search them for leaked payloads. These settings are used only in walks
+        // without an earlier release, which is exactly when `has_schedule` is true.
         if self.has_schedule() {
             route["trace_context"] = json!({"column": "trace", "optional": true});
             alert_rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
@@ -164,6 +165,7 @@ impl Walk<'_> {
                 config["retention"] = json!({"keep": keep, "column": table.shape.time_column});
             }
             if table.index == 0 && self.has_schedule() {
+                // Without `allow_published`, `init` would refuse a schedule table that another publication `FOR ALL TABLES` includes.
                 config["schedule"] = json!({"table": "scheduled_events", "allow_published": true});
             }
             configs.insert(name, config);

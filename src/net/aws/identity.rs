@@ -113,7 +113,7 @@ fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
     match (variable("AWS_PROFILE"), variable("AWS_ACCESS_KEY_ID")) {
         (Some(name), None) if profiles.get_profile(&name).is_none() => {
             // The credential chain tries a web identity token, as EKS provides, before the instance's role, so there is no risk of
-            // falling back to that role. This is only a warning because releases before 0.3.0 accept such a setup.
+            // falling back to that role. Releases before 0.3.0 accept such a setup, so it gets only a warning and survives an upgrade.
             if variable("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
                 tracing::warn!(
                     profile = name,

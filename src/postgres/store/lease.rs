@@ -77,7 +77,8 @@ impl LeaseRenewal {
     ) -> Self {
         let owned_until = watch::Sender::new(leased_at + (LEASE_DURATION - SEND_MARGIN));
         let mut task = JoinSet::new();
-        // This extends the lease unless it was released, the epoch has changed, or the server has restarted.
+        // This extends the lease unless it was released, the epoch has changed, or the server has restarted. The last is tested by
+        // `server_run.condition()`, which is false after a restart or failover. A local commit does not wait for a synchronous standby.
         let sql = format!(
             "SET LOCAL synchronous_commit = local;
              UPDATE pgoutbox.relay SET held_until = clock_timestamp() + interval '{} seconds'
@@ -103,6 +104,7 @@ impl LeaseRenewal {
 
                 let renew = async {
                     let session = connect(&settings, &application_name).await?;
+                    // `Limits::INHERITED` keeps the SQL session's default timeouts.
                     session.has_rows("renewing the polling lease", Limits::INHERITED, &sql).await
                 };
                 match renew.await {

@@ -70,7 +70,8 @@ fn send_page(cx: &mut Context<'_>, parker: &mut Parker, mut page: ResendPage) {
         route_and_send(cx, parker, &page, event);
     }
 
-    // All known rows of these keys have been sent, so the resender needs their noted live events next.
+    // All known rows of these keys have been sent, so the resender needs their noted live events next. `end_key` returns those, and
+    // the held-back live events that need not wait any longer.
     for key in page.ended {
         let (noted, held) = cx.resending.end_key(key, cx.now.instant);
         cx.resending.reporter.report(ResendReport::Noted(key, noted));
@@ -177,9 +178,10 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
     };
 
     let result = ResendResult::Rejected(rejection, failure);
-    // If a receiver discards duplicates, the key pauses until the resender has stored this rejection. Otherwise a restart
-    // could send the event again, this time successfully. The receiver would discard the repeats of the key's later events,
-    // and so end on this older one. The event may have no sink, so all sinks are considered.
+    // If a receiver discards duplicates, the key pauses until the resender has stored this rejection. Otherwise a restart could send
+    // the event again, this time successfully. The receiver would discard the repeats of the key's later events, and be left with this
+    // older one as the last. An omitted event needs no pause, because the resender has already given up on it.
+    // The event may have no sink, so all sinks are considered.
     let any_sink = None;
     let pauses_key = !is_omitted && resent::may_deduplicate(cx, any_sink);
     cx.resending.reporter.on_outcome(

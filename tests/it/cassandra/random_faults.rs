@@ -7,7 +7,8 @@
 //!
 //! `small_unless_soak` returns its second argument in the longer soak runs, and otherwise its first.
 //!
-//! A row's payload is its event number. The relay gives the header `pgoutbox-late` to the rows that a sweep finds.
+//! `OutboxRow::at` takes an event number, which becomes the payload, a key number and the time of the offset. The relay gives the header
+//! `pgoutbox-late` to the rows that a sweep finds. `exit_code_and_output` runs a pgoutbox command.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

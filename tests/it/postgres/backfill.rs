@@ -2,7 +2,8 @@
 //!
 //! A `Workload` runs concurrent writers, and returns a *history* of the events that they committed. `judge_topics` compares
 //! Kafka's records with that history. `Settings::halting` makes the relay halt on a rejected event instead of parking it.
-//! `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise.
+//! `small_unless_soak(a, b)` returns `b` in the longer soak runs, and `a` otherwise. `read_count(n)` waits until Kafka has n records in
+//! total, and `deduplicated_texts` returns the payloads of records without their duplicates.
 
 use super::polling::kill_during_switch_to_slot;
 use crate::checker::{Report, Workload, judge_topics, read_all_committed};
@@ -63,7 +64,7 @@ const SEQ_AND_XID_COLUMNS: &str =
 async fn existing_rows_come_first_under_load(server: Server) {
     for columns in [SEQ_AND_XID_COLUMNS, "seq bigserial"] {
         let fixture = Fixture::new(server, columns).await;
-        // This workload writes without pauses. Its history lists the committed events, with which the topics are compared.
+        // This workload writes the existing rows, in a limited number of transactions and without pauses.
         let existing_rows = Workload { transactions: 100, pace: None, ..Workload::endless() };
         let mut history = existing_rows.run(&fixture.database).await;
         let load = Workload::endless().start(&fixture.database).await;
@@ -134,6 +135,7 @@ async fn no_wal_is_retained_during_the_initial_backfill(server: Server) {
 async fn only_rows_that_a_previous_poller_has_not_sent_are_backfilled(server: Server) {
     let columns =
         "seq bigserial, ADD COLUMN processed_at timestamptz, ADD COLUMN status text DEFAULT 'new'";
+    // Of the existing events 1 to 4, `processed_at` leaves 3 and 4 unsent, and `status` leaves 2 and 4. Event 5 is written later.
     for (condition, expected) in [(None, [3, 4, 5]), (Some("status = 'new'"), [2, 4, 5])] {
         let fixture = Fixture::new(server, columns).await;
         fixture.insert(1..=4).await;

@@ -4,7 +4,7 @@
 //! Format 2 adds a second row per relay to `pgoutbox.relay`, whose `slot` ends in `/state`.
 //!
 //! Events are identified by their number, the last argument of `insert`. `Refusal::from_run` runs a relay that must exit
-//! with an error.
+//! with an error. The relay has no route for the aggregate type `unrouted`, which makes such events undeliverable.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ on_postgres!(
     format_0_still_detects_a_lost_slot,
 );
 
-/// Downgrades freshly initialized state to format 0.
+/// Downgrades freshly initialized state to format 0, by removing the table, the row and all columns that were added since.
 const TO_FORMAT_0: &str = "
     DROP TABLE pgoutbox.parked;
     DELETE FROM pgoutbox.relay WHERE slot LIKE '%/state';

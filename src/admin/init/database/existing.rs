@@ -5,6 +5,11 @@
 //! A `Progress` describes a table's processed rows by a snapshot, and its default covers no rows.
 //! `options.is_manual` says that an operator ran the command, and can be asked through `observer`.
 //! `table.may_select()` says that the connected role can read all of a table's rows.
+//! `backfill_choice` remembers the decision for all shards, so that the operator is asked only once.
+//!
+//! A status column can be configured with two values: `unsent` for a new row, and `sent` for a marked one. An application may have left
+//! rows with a third value, such as `RETRY`. To *reset* such a row is to set it to `unsent`. A table's *order column* is its identity or
+//! serial column.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -52,6 +57,7 @@ impl ExistingRows {
             tables: catalog
                 .tables
                 .into_values()
+                // With a condition, the rows up to `cutoff` count as skipped. The default cutoff covers no rows.
                 .map(|table| (table, Some("true".to_owned())))
                 .collect(),
             ..Self::default()
@@ -187,6 +193,7 @@ impl Init<'_> {
         let had_open_transactions = cutoff.horizon != cutoff.snapshot.xmax;
         if !existing.should_backfill && !had_open_transactions {
             for (table, _) in row_counts.iter().filter(|(_, rows)| rows.is_some()) {
+                // The last argument is the server's next transaction ID.
                 let baseline =
                     Baseline::measure(session, table, cutoff, cutoff.snapshot.xmax).await?;
                 if let Some(baseline) = baseline {
@@ -215,7 +222,7 @@ impl Init<'_> {
             // `--existing skip`, or `--existing send` with a condition, takes precedence over the status column.
             Ok(Some(_)) if backfill.is_some() => return Ok(false),
             Ok(Some(_)) => "`--existing-where` needs `--existing send`",
-            // The operator may yet make the table pollable by adding a status column.
+            // The table cannot be polled. The operator may yet add a status column, whose unmarked rows must then not be skipped.
             Err(_) => "it cannot be polled yet",
         };
         self.report(

@@ -35,6 +35,7 @@ impl Auditor {
         is_standby: impl Fn() -> bool + Send + 'static,
     ) -> Self {
         let source = config.source.clone();
+        // This SQL session connects when `get` is called.
         let session = Connector::new(config, settings).session("audit");
         let mut rounds = AuditRounds::new(Audit::new(session, &source));
         let mut task = JoinSet::new();
@@ -87,7 +88,8 @@ async fn set_missing_horizons(
     slot: &str,
 ) -> Result<(), Failure> {
     let Some(stored) = StoredState::read(session, slot).await? else { return Ok(()) };
-    // The state's registry records whether the relay stores receipts.
+    // `current_state` is `None` if the state was last written in an older format. The *registry* is the part of the state that describes
+    // the relay's setup, and its `receipts` is set if the relay stores receipts.
     let Some(state_as_read) = stored.current_state().filter(|it| it.registry.receipts.is_some())
     else {
         return Ok(());

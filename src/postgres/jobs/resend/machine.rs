@@ -19,6 +19,7 @@
 //!
 //! | Module | Owns |
 //! |---|---|
+//! | [`interface`] | the steps, and the types of their results |
 //! | [`run`] | the phases of a job, and when it is stored |
 //! | [`range`] | the table, the [`cursor`] and the keys that may have been partly sent |
 //! | [`batch`] | the events in flight, and the choice of the next page within the limits of [`pacing`] |
@@ -153,6 +154,7 @@ impl ResendMachine {
 
     /// Takes the core's report about a resent or live event.
     pub fn on_report(&mut self, report: ResendReport, now: Instant) {
+        // The destination has acknowledged a live event, so it has the key's newest event, and the key is no longer incomplete there.
         if let ResendReport::LiveAck(key, destination) = &report {
             self.incomplete_list.on_live_ack(*key, destination);
         }

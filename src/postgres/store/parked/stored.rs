@@ -55,11 +55,11 @@ pub(super) const COLUMNS: [(&str, &str); 26] = [
     ("size", "bigint"),
 ];
 
-/// An SQL condition for the dead letters that still wait for their dead-letter destination.
+/// An SQL condition for the *pending* dead letters, which have yet to reach their dead-letter destination.
 ///
-/// The column `class` normally has only the kind of the latest failure, such as `transient`. Such an event has its original
-/// rejection appended, as JSON after a space. That needs no new column, and an earlier release treats the unknown value as
-/// `fixable`, the class of failures that need an operator.
+/// The column `class` normally has only the kind of the latest failure, such as `transient`. For a pending dead letter, a space and the
+/// event's original rejection as JSON are appended, which is what this pattern matches. This format needs no new column. An earlier
+/// release does not recognize such a value, and treats it as `fixable`, the class of failures that need an operator.
 pub(super) const IS_PENDING_DEAD_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 
 /// The columns that [`StoredRefusal`] has.
@@ -296,6 +296,7 @@ impl StoredRefusal {
             attempts: *attempts,
             first_failed_at: first_at,
             last_failed_at: last_at,
+            // `letter` holds the original rejection of a pending dead letter.
             letter: serde_json::from_str(dead_letter_json).unwrap_or_default(),
         })
     }

@@ -118,7 +118,8 @@ async fn next_candidate(
     written_from: Option<Timestamp>,
     before: Option<ScanPosition>,
 ) -> Result<Option<StoredBatch>, Failure> {
-    // An unknown time sorts first, so there is a range only if all creation times are known.
+    // `created` is the range from the oldest to the newest wanted creation time. It is `None` if any of the times is unknown, because
+    // `None` sorts first.
     let mut times: Vec<_> = wanted.iter().map(|it| it.created).collect();
     times.sort_unstable();
     let created = times.first().copied().flatten().zip(times.last().copied().flatten());
@@ -152,7 +153,7 @@ async fn next_candidate(
         format!("(written_at, number) < ({}, {number})", time_literal(Some(time)))
     });
 
-    // A plan that sorts could not stop at the first match.
+    // Make the planner read the batches in index order. A plan that sorts them could not stop at the first match.
     let limits = Limits::INHERITED
         .with(QuerySetting::NoSort)
         .with(QuerySetting::NoParallelWorkers)
@@ -181,6 +182,7 @@ fn parse_batch(row: &SimpleQueryRow) -> Option<StoredBatch> {
         xmin: number(3)?.try_into().ok()?,
         batch: ReceiptBatch {
             settled_from: Timestamp::from_micros(number(2)?),
+            // This is the column `outcomes`.
             dispositions: serde_json::from_slice(&bytes(4)?).ok()?,
             details: bytes(5)?,
             keys: bytes(6)?,

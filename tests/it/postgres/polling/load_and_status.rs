@@ -42,7 +42,7 @@ async fn history_is_not_read_again(server: Server) {
     let before = read_scan_statistics(&outbox).await;
 
     // The window limits the rows of a page. The smaller that limit is relative to the table, the more likely the planner
-    // is to scan the index on `seq`.
+    // is to scan the index on `seq`. A limit of 1/2000 of the table provokes that equally at both table sizes.
     let settings = outbox.settings.clone().with("source.postgres.window.events", rows / 2000);
     let mut relay = Relay::streaming(&settings).await;
     let mut reader = Reader::new(&outbox.topics);

@@ -43,7 +43,8 @@ use crate::report::resend::ResendCursor;
 #[derive(Debug)]
 pub(super) struct JobRange {
     job: ResendJob,
-    /// The table and routes that the cursor refers to. It replaces `job.layout` when the job is stored.
+    /// What is stored beside the cursor: the table and routes that it refers to, and the undelivered events of the open range. This is
+    /// the working copy, which replaces `job.layout` when the job is stored.
     layout: ResendLayout,
     /// The last key of the current table of which an event may have been sent.
     last_begun_key: Option<i64>,
@@ -68,11 +69,13 @@ pub(super) enum JobOrigin {
 
 impl JobRange {
     pub(super) fn new(job: ResendJob, slot: String, origin: JobOrigin) -> Self {
-        // The job has no current layout if it is new, or if an earlier release has run it, which is possible only if it is inherited.
+        // `current_layout` returns `job.layout` only if it was stored at the job's present position. It returns `None` for a new job, and
+        // for one that an earlier release has advanced. Only an inherited job can be of the second kind.
         let layout = job.current_layout().cloned().unwrap_or_else(|| ResendLayout {
             is_lagging: origin == JobOrigin::Inherited,
             ..ResendLayout::default()
         });
+        // The stored key can be a sentinel for "before the first key", which `decode_last_key` turns into `None`.
         let last_begun_key =
             job.progress.started.as_ref().and_then(|(_table_name, key)| decode_last_key(*key));
         Self {
@@ -235,10 +238,12 @@ impl JobRange {
             RejectedRow { key: row.key, place: row.place, id: row.id.clone(), is_discarded: false };
         let found = self.layout.rejected.range(lower_bound..).next()?;
         let is_same_row = found.key == row.key && found.place == row.place && found.id == row.id;
+        // The sabotage forgets the stored rejections, so that their rows are sent again after a restart.
         (is_same_row && !sabotage::active(Fault::RetryRejected)).then_some(found)
     }
 
-    /// Settles a key's leading rows, and counts them in the job's progress. Returns the failure of a row that must be repeated.
+    /// Advances `replay` past its leading rows that have a final outcome, and counts them in the job's progress. If the next row has
+    /// failed and nothing is in flight, returns its failure. The caller must then schedule a retry or give up on the key.
     pub(super) fn settle_rows(&mut self, replay: &mut KeyReplay) -> Option<FailedAttempt> {
         replay.settle(&mut self.job.progress)
     }
