@@ -42,7 +42,8 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     // `tail` reads like a trial, without stored state. An `Ordinary` trial streams from a temporary slot.
     let temporary_slot_config =
         config.with_source(config.source.without_stored_state(TrialSource::Ordinary));
-    // Stream from a temporary slot and return, or else find the reason to fall back to the preview.
+    // Stream from a temporary slot and return, or else find the reason to fall back to the preview. `replication::obstacle` returns why
+    // the database role cannot stream from a new slot, if it cannot.
     let preview_reason = if is_polling_relay && unconfirmed {
         Failure::fixable("a polling relay has no slot to copy")
     } else if let Some(obstacle) = replication::obstacle(&temporary_slot_config).await? {

@@ -2,6 +2,7 @@
 //!
 //! Two further forms of the command print a starter configuration (`--example`), and create an *inbox* (`--inbox`), the table
 //! with which a consumer deduplicates events. `run --init` and `reshard` share this module's progress output.
+//! [`ignored`] warns about the options that have no effect in the chosen form.
 
 mod ignored;
 
@@ -152,7 +153,6 @@ pub(super) enum ExistingRowsAction {
 }
 
 pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
-    // Some options have no effect in some forms of the command.
     ignored::warn_about_options(&arguments);
     let InitArgs { config, print, migration, schedule_only, example, inbox, role, direct, setup } =
         arguments;
@@ -181,6 +181,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     }
 
     if example && let Some(url) = &setup.url {
+        // Inspect the database to find its outbox table, and derive a configuration from it.
         let discovery =
             DiscoveredSetup::discover(direct, url, setup.create_table, Purpose::ExampleFile);
         let discovered = runtime()?.block_on(discovery)?;

@@ -1,5 +1,8 @@
 //! Parses the `alerts` section: the rules that compare metrics with thresholds, and the receivers of their alerts.
 //! The `service` folder evaluates the rules and sends the alerts.
+//!
+//! An *endpoint* is the URL, credentials and TLS settings of an HTTP server. Other sections, such as the HTTP sink, reuse the receivers'
+//! endpoint parsers. A [`Field`] is one YAML value with its location in the file.
 
 mod metric;
 mod rule;
@@ -39,7 +42,8 @@ pub struct AlertRule {
     pub metric: AlertMetric,
     /// Whether the rule fires above or below `threshold`.
     pub bound: Bound,
-    /// The threshold in the metric's unit: a plain number, bytes, seconds, or an index into [`WAL_STATUSES`].
+    /// The threshold in the metric's unit: a plain number, bytes or seconds. For a slot's `wal_status`, it is an index into
+    /// [`WAL_STATUSES`], which lists the statuses from best to worst.
     pub threshold: f64,
     /// The value to which the metric must return before the alert resolves, which provides hysteresis. It is never on
     /// the firing side of `threshold`.

@@ -2,7 +2,7 @@
 //! registry for new versions.
 //!
 //! Routers try the versions on each event, and `net::registry::refresh` performs the refreshes. If no version accepts
-//! an event, its version may just have been registered. The rejection is therefore *provisional*: the event waits for
+//! an event, a version that does may have been registered a moment ago. The rejection is therefore *provisional*: the event waits for
 //! a refresh that starts after the event was read. A refresh is *answered* if it succeeds or fails permanently.
 //!
 //! | State | Next refresh after | A rejected event |
@@ -168,6 +168,7 @@ impl Subject {
                 let is_provisional = self.follows_new_versions && !violation.is_inconclusive;
                 (RejectionCause::Violation(violation), is_provisional)
             }
+            // The subject has no version at all. That is always provisional, because a refresh may load the first one.
             None => (RejectionCause::NoVersion(self.no_version_failure()), true),
         };
         let verdict =

@@ -22,7 +22,7 @@ use crate::walk::Walk;
 const TRACED_EVENTS_PER_RELAY: usize = 3;
 
 impl Walk<'_> {
-    /// Audits each relay, and traces a few of its events. This requires a settle point, when no event is pending.
+    /// Audits each relay that has not been dropped, and traces a few of its events. This requires a settle point, when no event is pending.
     pub fn check_receipts(&mut self) -> Result {
         for relay in self.live_relays() {
             if !self.check_audit(relay)? {
@@ -146,7 +146,8 @@ impl Walk<'_> {
             _ => false,
         };
         // Events can share an ID, because some IDs are unique only per aggregate, and serial IDs restart after a truncation. `trace` may
-        // then describe another event, so any answer is accepted, unless it was traced within its table and still has its row.
+        // then describe another event, so any answer is accepted. The exception is an event that was traced within its table and still
+        // has its row, because that row identifies it.
         let may_be_another_event = !is_serial_row || traced["events"][0]["has_row"] == false;
         let is_id_shared = self.events.iter().filter(|it| it.id == id).count() > 1;
         let is_ambiguous = may_be_another_event && is_id_shared;

@@ -3,6 +3,7 @@
 //!
 //! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the management API.
 //! The *sampled destinations* are those to which a sample of the outbox's existing rows is routed.
+//! The *topology* is the broker's exchanges, queues and bindings. `sink.subject` is the label under which the findings are printed.
 
 mod bindings;
 mod management;
@@ -19,7 +20,8 @@ use crate::routing::Destination;
 use crate::sink::rabbitmq::ALARM_FIX;
 use crate::sink::start::FixedDestinations;
 
-/// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that failed.
+/// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that failed. Only its limit on the size of a
+/// message is used here.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     rabbitmq: &RabbitMqConfig,

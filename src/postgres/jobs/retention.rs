@@ -7,6 +7,12 @@
 //! 2. `proof` finds the rows that lack a receipt, which are kept.
 //! 3. `sweep` deletes the other expired rows, one range of blocks at a time. A daily partition is instead dropped as a
 //!    whole, once none of its rows must be kept.
+//!
+//! `work` runs these stages in steps, so that its caller can pause, and a [`CleaningStep`] is the state of the pass after one step.
+//! Beforehand, `table` finds the column that gives a row's age, and the [`CleaningMethod`]: deleting rows or dropping partitions.
+//! `transaction` identifies an open transaction that delays the deletion, for the report.
+//!
+//! Partitions are dropped through the SQL function `pgoutbox.drop_partition`, whose signature [`drop_partition_signature`] returns.
 
 mod cleaner;
 mod partitions;

@@ -1,6 +1,6 @@
 //! Describes, creates and drops replication slots, for `init`, the preflight and the sources.
 //!
-//! Creating a slot waits for every transaction that is open at that moment, so those transactions are logged meanwhile.
+//! Creating a slot waits for every transaction that is open at that moment, so [`waited_for`] finds and logs those transactions meanwhile.
 //!
 //! The module also defines *tagged* positions. WAL records are aligned to 8 bytes, so the relay can confirm a position 1 or
 //! 2 bytes before an aligned one, and the stream still resumes with the same transaction. A new slot never starts at such a position, so a
@@ -266,6 +266,7 @@ pub fn create_on_replication_connection(
         loop {
             log_timer.tick().await;
             let Ok(watcher) = connect(&settings, &watcher_name).await else { continue };
+            // `None` means that the query has failed, after which the outer loop connects again.
             while find_and_log_blockers(&watcher, &slot, pid).await.is_some() {
                 log_timer.tick().await;
             }

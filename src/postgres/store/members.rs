@@ -12,8 +12,9 @@ use crate::postgres::store::schema::{TableState, table_state};
 use crate::primitives::advice::{Advice, RESHARD, RUN};
 use crate::primitives::failure::Failure;
 
-/// Selects a [`Member`] for each relay of the set `$1`. The membership is in the JSON column `resend` of the relay's second
-/// row, `<slot>/state`. Rows are converted to JSON, because the table of an earlier release may lack some columns.
+/// Selects a [`Member`] for each relay of the set `$1`. A relay has two rows in `pgoutbox.relay`, named `<slot>` and `<slot>/state`.
+/// Despite its name, the JSON column `resend` of the second row holds relay state, including the membership under the key `shard`.
+/// Rows are converted to JSON, because the table of an earlier release may lack some columns.
 ///
 /// A relay is running if its polling lease (`held_until`) has not expired, or if its slot is active. A relay without a membership
 /// forms a set that is named after its slot.

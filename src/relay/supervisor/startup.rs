@@ -107,10 +107,11 @@ impl<B: Backend> Relay<B> {
         }
         self.load_schemas().await?;
 
-        // If its only sink cannot start, a relay keeps retrying without opening the stream, so that another instance, which
-        // may reach the broker, can take it. Meanwhile WAL accumulates. Once the WAL budget is exceeded, or if it was before
-        // the reload (`resumes_pressure`), the relay starts without the broker so that it can park events. Only then does
-        // `startup_failure` hold the sink's failure from the previous attempt.
+        // If its only sink cannot start, a relay keeps retrying without opening the stream. That leaves the stream to another instance,
+        // which may be able to reach the broker. But WAL accumulates meanwhile, so the relay starts without the broker, and parks events,
+        // once the WAL budget is exceeded or if it was exceeded before the reload (`resumes_pressure`).
+        //
+        // `startup_failure` is set only for such a start, and holds the sink's failure from the previous attempt.
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
                 if self.resumes_pressure || self.backend.is_over_budget(&self.config).await? =>

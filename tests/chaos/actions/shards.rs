@@ -23,6 +23,7 @@ const NO_WAIT_MS: u64 = 0;
 impl Walk<'_> {
     /// Returns whether relays may have shards. They cannot with logical messages, or while the walk runs an earlier release.
     pub fn may_shard(&self) -> bool {
+        // A run can be limited to some groups of actions.
         let is_enabled = self.options.enabled_actions.iter().any(|action| action.group == "shards");
         is_enabled && !self.scenario.messages && !self.runs_old_binary
     }
@@ -76,6 +77,7 @@ impl Walk<'_> {
             self.check_invariants()?;
             self.adopt_reported_shard_count(relay);
             self.end_faults_and_update_relays()?;
+            // This restarts the instances, applies the fixes and retries the parked events.
             self.run_repair_round(relay, round)?;
         }
     }

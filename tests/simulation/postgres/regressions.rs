@@ -10,7 +10,8 @@
 //! - `ReplaceSlot` drops and recreates the slot. `RunSink` and `RunStore` answer the pending messages and store jobs.
 //! - `Delete(n)` deletes the nth row from the end, and `Rewrite` gives all rows a new `xmin`. A second `Rename` undoes the first.
 //! - `Check` runs a round of the guard's queries, and `Query` a single one. `Survey` advances the surveys by a step.
-//! - `CheckUntilWrite` runs such a round, but stops before it writes the state.
+//! - `CheckUntilWrite` is like `Check`, but stops before it writes the state. A query succeeds (`Complete`) or fails (`Failed`).
+//! - `Commit(connection)` commits an open transaction, and `Stop` asks the relay to stop cleanly.
 //! - `Read(n)` reads up to n messages or rows, `Flush` stores the position, and `Run` lets every component work.
 //! - `Wait` takes milliseconds. `Failover(n, has_slot)` promotes a standby that lacks n WAL records.
 
@@ -73,8 +74,9 @@ fn rows_rewritten_between_the_snapshot_and_the_catalog_query_become_processed() 
 fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
     let other_table = Write(Legacy, 0, Event);
     let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
-    // Before a backfill, the relay removes the parked events whose rows it will read again, starting with each key's newest one.
-    // `Delete(2)` skips the two rows of `Legacy` and deletes the row of that newest event, so the earlier ones must stay parked too.
+    // Before a backfill, the relay removes the parked events whose rows it will read again. It works backward from each key's newest
+    // event, and stops at an event whose row is gone. `Delete(2)` skips the two rows of `Legacy` and deletes the row of the newest event,
+    // so all events of the key stay parked.
     let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
     replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
 }

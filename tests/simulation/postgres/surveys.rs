@@ -121,8 +121,8 @@ impl Job {
                     leftovers: None,
                 })
             }
-            // The digests are hashes by which the rows are recognized in the stream. All of them were committed before `end`, so with
-            // no rows there is no position to wait for.
+            // The digests are hashes by which the rows are recognized in the stream. The relay can compare them once the stream has reached
+            // `end`, a position after the commits of all these rows. Without rows, it need not wait, so `end` is zero.
             SurveyStep::Inventory => SurveyOutcome::Inventory {
                 progress,
                 end: if rows.is_empty() { Lsn::ZERO } else { server.wal_end() },

@@ -29,7 +29,8 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
     // has the format and the path to which the user must export the store.
     let mut set_path = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
         None => {
-            // This environment variable replaces a `${…}` reference in the path that cannot be translated.
+            // `translate_value` converts Kafka Connect's `${…}` references to pgoutbox's. If that is impossible, the generated
+            // configuration reads the path from this environment variable.
             let fallback_variable =
                 if name.contains(".ca.") { "KAFKA_CA_FILE" } else { "KAFKA_KEYSTORE" };
             let path = translate_value(path, fallback_variable);
@@ -38,6 +39,7 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
         Some((format, converted)) => {
             let note =
                 format!("The Java store `{path}` must be exported as {format} to `{converted}`.");
+            // The import's summary shows the note too.
             producer.connector.record_assumption(note.clone());
             properties.set_with_comments(vec![note], name, converted);
         }

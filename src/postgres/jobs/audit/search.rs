@@ -85,8 +85,9 @@ impl ReceiptSearch {
         let Expectation { relay, table, state, slots, .. } = expected;
         let Some(column) = table.creation_time() else { return Ok(()) };
         let created = if wanted.lacks_time { None } else { wanted.created };
-        // A receipt is normally written after its row was created, but a skewed clock or a local time zone can put the
-        // creation time ahead.
+        // `earliest` is the time from which the wanted receipts can have been written. A receipt is normally written after its row was
+        // created. But the creation time can be ahead, because of a skewed clock, or by up to `max_lead_micros` if the column has no time
+        // zone and holds local time.
         let earliest = wanted.created.map(|(oldest, _)| {
             Timestamp::from_micros(
                 oldest.as_micros().saturating_sub(MAX_CLOCK_SKEW_MICROS + column.max_lead_micros),
@@ -113,6 +114,7 @@ impl ReceiptSearch {
         // This returns the table and receipt key of each event in `pgoutbox.parked`. The closure supplies the table configuration
         // that names the creation time column. It always gives the audited table's, because the events of other tables are ignored.
         for event in stored_identities(session, slots, any_place, |_| Some(&table.config)).await? {
+            // Skip the events of the relay's other tables. An unknown name is accepted, because it may be this table's former name.
             if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
                 continue;
             }

@@ -1,8 +1,9 @@
 //! Finds the relays that read a table, and the rows that each of them has processed. Retention deletes a row only once
 //! all of these *readers* have processed it. The *own* relay is the one whose configuration runs the cleaning.
 //!
-//! A status column has the configured values `unsent` and `sent`. A row with any *other status* may have been passed
-//! over without being sent, and must be kept even if it is later *reset* to `unsent`.
+//! A status column can be configured with two values: `unsent` for a new row, and `sent` for a marked one. A row with any *other status*,
+//! such as `RETRY`, may have been passed over without being sent. It must be kept even if it is later *reset* to `unsent`, because the
+//! slot delivers only inserts.
 
 use std::sync::Arc;
 
@@ -59,6 +60,7 @@ impl TableReader {
     ) -> Result<Vec<Self>, Failure> {
         let slot = source.slot.as_deref().unwrap_or_default();
         let relays = StoredState::all(session).await?;
+        // Fail if the own relay has no stored state. An unsharded relay counts as a set of one.
         if relays.iter().all(|relay| Some(relay.set_name()) != source.sharding.set_name.as_deref())
         {
             return Err(no_relay_failure(slot));
@@ -96,6 +98,7 @@ impl TableReader {
                 .filter(reads)
                 .map(|source_table| processed_rows(&state, source_table, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
+            // Collect the rows for which this relay must have receipts. `add_shard` adds those that it reads through one table.
             let mut expected = Expectation::new(relay.set_name(), table, &state, &relays);
             for source_table in family.tables.values().filter(reads) {
                 expected.add_shard(&state, source_table);
@@ -118,6 +121,7 @@ impl TableReader {
                 is_trusted: relay.is_trusted,
                 has_source: relay.source() == Source::Tables || relay.row.has_slot(),
                 is_pinned: state.pin_of(table.oid).is_some(),
+                // A state that was copied from another database proves nothing about the rows here.
                 processed: if relay.is_trusted {
                     format!("({processed})")
                 } else {

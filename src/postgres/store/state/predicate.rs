@@ -11,12 +11,15 @@
 //! A read is a backfill or a *round*, which is one pass of polling over all tables in OID order. Its *cursor* is the last
 //! settled row, by the table's *order column* (an identity or serial column). A backfill's *target* is the range that it reads.
 //!
-//! If a table's entry has a `mark`, the table is polled by that status column, which then decides which rows are processed.
-//! Its `leftovers` record the rows that were not sent because they had another status, such as `failed`.
+//! The state has an *entry* for each table. If that has a `mark`, the table is polled by that status column, which then decides which rows
+//! are processed. A status column can be configured with the values `unsent`, for a new row, and `sent`. The entry's `leftovers` record the
+//! rows that were not sent because they had a third status, such as `failed`.
 //!
-//! A backfill has three *phases*. `Stable` and `Recent` read the rows without an order value, and `Ordered` the others.
+//! A backfill has three *phases*. `Stable` reads the old rows without an order value, `Recent` those that were written or updated since,
+//! and `Ordered` the rows with an order value.
 //!
-//! A *progress* covers a row if its snapshot sees the row's transaction, or if the row's `xmin` is below its *horizon*.
+//! A *progress* is a snapshot and a *horizon*, the ID of the oldest transaction that was still running. It covers a row if the snapshot
+//! sees the row's transaction, or if the row's `xmin` is below the horizon.
 
 use super::{
     BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
@@ -78,7 +81,8 @@ impl State {
         let Some(entry) = self.entry(table.oid).filter(|it| it.mark.is_none()) else {
             return false;
         };
-        // Leftovers are possible only if the status column can have values other than the configured `unsent` and `sent`.
+        // Leftovers are possible only if the status column can have a third value, which `OtherStatus::of` tests. A streaming relay must
+        // record them, because the slot delivers only inserts, and so never sends a row that is updated to `unsent`.
         self.checkpoint.source == Source::Slot
             && OtherStatus::of(table).is_some()
             && (entry.leftovers.is_empty()
@@ -163,6 +167,7 @@ impl State {
     pub fn pending_sql(&self, table: &Table) -> Condition {
         let settled =
             self.settled_by_round_sql(table).or_else(|| self.settled_by_backfill_sql(table));
+        // The cursors do not apply to a table that is polled by its status column, which alone says what is left to send.
         match settled {
             Some(settled) if self.polled_status_column(table).is_none() => Condition::from_sql(
                 format!("{} AND ({settled}) IS NOT TRUE", self.unprocessed_sql(table)),
@@ -235,6 +240,7 @@ impl State {
         let (xid, order) = table.xid_and_order_sql()?;
         let is_visible = format!("pg_visible_in_snapshot({xid}, '{snapshot}')");
         match after {
+            // The round is within this table. Of the rows that its snapshot sees, it has settled those up to the order value `after`.
             Some(after) if table.oid == *cursor_oid => {
                 Some(format!("{is_visible} AND ({order} > {after}) IS NOT TRUE"))
             }
@@ -296,7 +302,8 @@ impl BackfillPhase {
         match self {
             Self::Stable => CTID_NUMBER_SQL.to_owned(),
             Self::Recent => {
-                // This sorts by `xmin` and then by `ctid`, which occupies the lower 48 bits.
+                // This sorts by `xmin` and then by `ctid`, which occupies the lower 48 bits. `xmin` is measured as its distance from the
+                // horizon, so that a wraparound of the transaction IDs does not disturb the order.
                 format!(
                     "({}::numeric * {} + {CTID_NUMBER_SQL})",
                     target.progress.xmin_distance_sql(),

@@ -1,5 +1,8 @@
 //! Tests that `check` points out outbox tables that a configuration omits or misspells, as can happen when it is imported
 //! from Debezium.
+//!
+//! The helper `check` runs `pgoutbox check`, and `expect_finding_and_get_fix` requires one finding with the given severity and texts.
+//! `assert_no_warning` runs the command too, and requires that no warning has the given text.
 
 use super::*;
 
@@ -31,6 +34,7 @@ async fn a_published_outbox_that_is_not_read_is_named(server: Server) {
 async fn a_table_that_differs_only_in_case_is_suggested(server: Server) {
     let database = Database::create(server, "other_case").await;
     database.sql().run(&format!("CREATE TABLE \"OutBox\" {COLUMNS}")).await;
+    // The mode `table` selects polling, which needs no publication. The configured table is the default, `public.outbox`.
     let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
     let fix = check(&settings)
         .await

@@ -247,6 +247,7 @@ async fn a_row_referenced_by_a_foreign_key_is_kept_and_reported(server: Server) 
     assert_eq!(clean(&settings, &[])["held_back"][0]["rows"], 2);
 }
 
+/// A row is deleted only after it has been compared with the receipts, and that comparison waits for all older transactions to end.
 async fn clean_names_the_open_transaction_that_holds_rows_back(server: Server) {
     let database = database_with_outbox(server, "open").await;
     database.sql().run("ALTER TABLE outbox ADD xid xid8 DEFAULT pg_current_xact_id()").await;

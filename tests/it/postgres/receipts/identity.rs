@@ -6,8 +6,9 @@
 //! The fixture `Outbox` has a table without a primary key, and the settings of a relay that prints its events. A row's
 //! payload is its ID. `assert_exit_and_output` takes a pgoutbox command, its exit code, and parts of its output.
 //!
-//! `traced_state` returns the state that `trace` reports for an ID. `insert_unaccounted_row` takes a table and an ID, and copies
-//! the transaction ID column `xid` from a processed row. The setting `mode` is `wal` to stream from a slot, or `table` to poll.
+//! `traced_state` returns the state that `trace` reports for an ID. `insert_unaccounted_row` takes a table and an ID. It copies
+//! the transaction ID column `xid` from a processed row, so that the new row counts as processed without being sent.
+//! The setting `mode` is `wal` to stream from a slot, or `table` to poll.
 //! `with_short_waits` shortens the relay's backoff and its waits before it parks or audits.
 
 use serde_json::json;
@@ -101,6 +102,7 @@ async fn receipts_and_resends_apply_only_to_their_own_table(server: Server) {
     );
     outbox.assert_exit_and_output("audit --resend", 0, &["1 event"]);
     outbox.assert_exit_and_output("resend --id 1 --table outbox_c", 0, &["1 event"]);
+    // The audit has resent the row of `outbox`, and `resend` that of `outbox_c`.
     assert_eq!(delivered_payloads(&relay), ["missed", "1"]);
 }
 

@@ -207,7 +207,7 @@ impl Fixture {
         skip_parked(&self.settings, &ids.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
-    /// Commits event number `n` for the order `key`.
+    /// Commits event number `n`, with the aggregate type `order` and the aggregate ID `key`.
     async fn insert(&self, event_type: &str, key: &str, n: u32) {
         self.database
             .sql()
@@ -233,6 +233,7 @@ impl Fixture {
     /// Waits until `pgoutbox parked list` gives a rejection reason for exactly the events with these numbers.
     async fn wait_halted_by(&self, numbers: std::ops::Range<u32>) {
         let expected = self.event_ids(numbers).await;
+        // `Err` means "not yet". The wait times out only if the value in it stops changing.
         wait_while_progressing("the events that halt the relay", async || {
             let events = list_parked(&self.settings, &[]);
             let rejected = events.iter().filter(|event| event["reason"].is_string());

@@ -3,6 +3,7 @@
 //!
 //! The `Fixture` is an initialized outbox, a Kafka topic, and the settings of a relay between them. A `Workload` writes
 //! events, and returns their *history* when it is stopped. `judge_topics` compares that with the records in Kafka.
+//! `read_count` waits until Kafka has a given total of records. The tests wait for 100 more between their steps, to show that events flow.
 
 use serde_json::json;
 use tokio::time::{Instant, interval};

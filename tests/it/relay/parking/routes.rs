@@ -6,6 +6,9 @@
 //!
 //! A topic with `REJECT_LARGE_EVENTS` has a limit of 2,000 bytes, which makes the events of `write_large_event` poison events. All
 //! events have the type `happened`. `with_short_waits` makes the relay park and retry within seconds.
+//!
+//! `assert_delivered` waits until a topic has exactly the given events, in order. `run_parked_ok` runs a `pgoutbox parked` command that
+//! must succeed. The string with which a fixture is created only becomes part of the names of its database and topics.
 
 use serde_json::{Value, json};
 
@@ -227,6 +230,6 @@ async fn an_event_without_a_route_waits_for_one(server: Server) {
     relay.reload(&with_both_routes);
     fixture.write_events("refund", "a", 4..=4).await;
     fixture.assert_delivered("refund", [1, 2, 4]);
-    // The order was the first record overall, so it did not wait for the refunds.
+    // Event 3 was the first record overall, so it did not wait for the earlier events without a route.
     assert_eq!(event_number(fixture.reader.records()[0].text()), 3);
 }
