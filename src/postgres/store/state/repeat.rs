@@ -18,7 +18,8 @@
 //! The transitions for streamed rows are made in `source::progress`.
 //!
 //! In the stored state, the *checkpoint* has the stream's position and progress, and the *registry* has one *entry* per table.
-//! A `Progress` uses a PostgreSQL snapshot to say which rows are processed. `max` and `min` give the later and the earlier progress.
+//! A `Progress` uses a PostgreSQL snapshot to say which rows are processed. Of two such values, `max` takes the later snapshot, and `min`
+//! covers only the rows that both cover.
 //! A pin's `repair` says how the missed rows will be read, its `target` is the measured extent of the backfill, and
 //! `inherited` replaces the table's progress for some of its partitions or children.
 
