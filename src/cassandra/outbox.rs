@@ -38,7 +38,7 @@ pub struct Outbox {
     pub consistency: Consistency,
     /// The CQL condition that selects one bucket. Its parameters are the topic, the partition and the bucket name.
     pub bucket_condition: String,
-    /// The CQL expression for a bucket's token.
+    /// The CQL expression for a bucket's token, the hash of its partition key by which Cassandra orders partitions.
     pub token: String,
     /// The type of the bucket column.
     pub bucket_kind: TypeFamily,
@@ -100,6 +100,7 @@ impl RowId {
 impl Outbox {
     /// Reads the table's schema and builds its queries. Fails if the table does not match the configuration.
     pub async fn describe(client: Client, config: &CassandraConfig) -> Result<Arc<Self>, Failure> {
+        // `spec` describes the table that the configuration expects. `require` verifies it, and returns the actual column types.
         let spec = schema::outbox(config);
         let names = &config.columns;
         let table = spec.require(&client).await?;

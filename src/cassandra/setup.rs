@@ -168,8 +168,9 @@ pub async fn find_new_topic_starts(
             .fix("stop the group's other consumers, and try again once their locks have expired"));
         }
 
-        // A relay commits its offsets before it has swept that far, so adopting a dropped relay's offsets could skip late rows. The
-        // *handover* record says how far that relay had swept, and `floor` lowers an offset to there. `claim` reads or creates the record.
+        // The lock table's offsets may come from an earlier relay that was dropped. A relay commits an offset before its sweeps have
+        // searched that far for late rows, so adopting the offset unchanged could skip such rows. The stored *handover* record says how
+        // far that relay had swept, and `floor` lowers an offset to that point. `claim` reads or creates the record.
         let handover = Handover::claim(&outbox.client, config, topic).await?;
         let adopt =
             |lock: &Lock| Some((lock.partition, handover.floor(lock.partition, lock.offset?)));
@@ -180,6 +181,7 @@ pub async fn find_new_topic_starts(
         }
         // An adopted offset takes precedence over `skip_existing`.
         floors.extend(adopted.clone());
+        // `layout` records how the configuration divides rows into partitions and buckets. The cursor is determined below.
         let mut start = TopicStart { cursor: Cursor::default(), layout: config.layout(), floors };
         let partitions = start.partition_floors(0..config.partitions);
 
@@ -190,7 +192,8 @@ pub async fn find_new_topic_starts(
             .min()
             .unwrap_or_default();
         // Late rows can still appear in recent minutes. The sweeps that search for them must cover those minutes even
-        // if they are empty now, so only older empty minutes are passed over.
+        // if they are empty now, so only older empty minutes are passed over. A minute is first read when it is `delay` old, and `sweeps`
+        // lists, in ascending order, how long after that read each sweep follows.
         let longest_sweep_age = config.sweeps.last().copied().unwrap_or_default();
         let recent_minute = minute_of(ago(config.delay + longest_sweep_age));
         let first_nonempty_minute =

@@ -3,6 +3,28 @@
 //!
 //! Replication connections have their own protocol implementation, but use the same [`Settings`], TLS setup and SQLSTATE
 //! classification. The two kinds of connection therefore always agree on the server and on the meaning of an error.
+//!
+//! | Submodule | Responsibility |
+//! |---|---|
+//! | `conninfo`, `settings` | Parse a connection string, and validate it as [`Settings`] |
+//! | `defaults` | Fills in omitted parameters from libpq's environment variables and files |
+//! | `passfile`, `password` | Read `~/.pgpass`, and fetch the current password before each connection |
+//! | `servers`, `target` | Choose among the listed servers, by the role that `target_session_attrs` requires |
+//! | `history` | Remembers earlier logins, to try the last primary first and to notice a failover |
+//! | `dial`, `tls`, `login` | Open the socket, set up TLS, and log in |
+//! | `connect`, `session` | Open an [`SqlSession`] on the first suitable server, and run its statements |
+//! | `renewed` | Replaces a long-lived connection when it reaches the age that [`renew_after`] returns |
+//! | `listener` | Runs `LISTEN`, so that a `NOTIFY` can wake the poller |
+//! | `parameters` | Overrides the server parameters that the relay's SQL depends on |
+//! | `limits`, `deadline` | Define a statement's timeouts and planner settings, and how long the client waits for its response |
+//! | `bind` | Infers the types of query parameters from their Rust values |
+//! | `ddl` | Runs DDL that needs a lock on an application's table |
+//! | `functions` | Wraps calls of built-in PostgreSQL functions |
+//! | `server_error` | Removes row data from the server's errors |
+//! | `error` | Converts errors to failures by their SQLSTATE. [`is_persistent`] says whether a retry would fail in the same way |
+//! | `pooler`, `platform` | Detect a connection pooler, and the cloud service or cluster manager that runs the server |
+//! | `remedy` | Words a finding's fix for that platform |
+//! | `fuzz` | Provides the fuzz targets for connection strings and libpq's files |
 
 mod conninfo;
 mod defaults;

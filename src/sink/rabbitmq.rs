@@ -214,9 +214,9 @@ impl SinkClient for RabbitMqSink {
     /// Accepts one event without waiting, or returns false if there is no room. An event that can never be a valid AMQP message
     /// is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
-        // `admit` returns the broker's size limits, or `None` if too many messages are in flight. It also refuses after a
-        // channel has closed, because this event could overtake the unconfirmed ones. A report tells the relay to send
-        // those again first, and `reports_taken` shows whether the relay has read that report.
+        // `admit` returns the broker's size limits if the event may be sent, and `None` if too many messages are in flight.
+        // When a channel closes, a report tells the relay to send the unconfirmed events again. This event could overtake them, so `admit`
+        // also returns `None` until `reports_taken` shows that the relay has read that report.
         let pending_messages = self.pending_batch.len();
         let reports_taken = self.handle.mailbox.reports_taken();
         let Some(limits) = self.handle.state.lock().admit(pending_messages, reports_taken) else {
@@ -246,8 +246,8 @@ impl SinkClient for RabbitMqSink {
     /// Passes the pending batch to the state machine, and wakes the driver to publish it.
     fn end_batch(&mut self) {
         if !self.pending_batch.is_empty() {
-            // `accept` empties the batch. It discards the messages if their channel has closed meanwhile and the relay has
-            // not yet taken the report of that, which will make it enqueue them again.
+            // `accept` empties the batch. It discards the messages if their channel has closed and the relay has not read the report of
+            // the closure yet. Nothing is lost, because that report makes the relay enqueue these events again.
             self.handle
                 .state
                 .lock()

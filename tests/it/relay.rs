@@ -1,4 +1,16 @@
 //! Tests the delivery guarantees and the lifecycle of a relay, with real databases and brokers.
+//!
+//! | Submodule | Tests |
+//! |---|---|
+//! | `delivery_checks` | Random workloads, whose committed events are compared with the delivered ones |
+//! | `failure_modes` | Failures that are known from other outbox relays and change data capture tools |
+//! | `lifecycle` | Stops, reloads, takeovers and server failures |
+//! | `parking` | Undeliverable events, which must hold back only their own keys |
+//! | `startup` | Invalid configurations, the defaults, and a missing slot or stored state |
+//! | `loss_prevention` | Migrations, failovers and retention, which must lose no events |
+//! | `wal_budget` | Sink outages in which the slot retains so much WAL that the relay parks events |
+//! | `catch_up` | The delivery of the parked events and the WAL backlog after a sink outage |
+//! | `slot_recovery` | The automatic replacement of an invalidated slot |
 
 pub(crate) mod delivery_checks;
 pub(crate) mod failure_modes;

@@ -7,6 +7,10 @@
 //!
 //! The `World` is the simulation's whole state. A resend's *cursor* is the key that it has reached, and the *place* (position)
 //! among that key's rows. A message has no `topic` if it went to the dead-letter topic.
+//!
+//! In the world, `resend` is the stored resend with its list, and is *open* until it ends. `messages` is what the brokers have stored,
+//! `conditions` has their current faults, and `facts` has what is known about each event. A *degraded* topic misbehaves while its broker
+//! is up. An entry's `missing` says which destination lacks the key's events, and why.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,6 +32,7 @@ use crate::world::World;
 /// What has happened during the latest resend.
 #[derive(Default)]
 pub struct ResendFacts {
+    /// Whether the relay's configuration has changed during the resend.
     pub was_reconfigured: bool,
     /// The events whose rows the resend has read.
     read_events: BTreeSet<usize>,
@@ -59,6 +64,7 @@ pub struct AbandonedKey {
 }
 
 impl World<'_> {
+    /// Records that the resend has read `row`. Its key becomes open, and counts as rejected if the router may reject the row.
     pub fn observe_resend_read(&mut self, row: &ResendRow) {
         let id: usize = row.id.parse().unwrap();
         self.resend_facts.read_events.insert(id);
@@ -117,7 +123,7 @@ impl World<'_> {
         }
     }
 
-    /// Whether this message belongs to the latest resend, and its row was visible when that was requested.
+    /// Whether this message belongs to the latest resend, and queries could already see its row when the resend was requested.
     pub fn precedes_its_resend(&self, message: &Message) -> bool {
         let asked_at = self.resend.job.as_ref().map(|job| Bytes::from(job.asked_at.to_string()));
         message.resend_header == asked_at && message.event < self.resend_facts.earlier_events
@@ -149,6 +155,7 @@ impl World<'_> {
     fn check_new_entry(&self, entry: &IncompleteEntry) -> Checked {
         let is_justified = match listed_key(entry) {
             Some(key) => self.has_occurred(entry.missing.cause, key),
+            // Only a cancellation or a configuration change can make a resend abandon a whole table.
             None => self.is_resend_canceled() || self.resend_facts.was_reconfigured,
         };
         // Unless the entry is justified, this returns a violation of the check `Incomplete`.

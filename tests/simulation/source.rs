@@ -21,11 +21,12 @@ use crate::store::Log;
 pub const MAX_BATCH: usize = 4;
 
 /// How many bytes of WAL the slot may retain during an outage before the relay parks events. Only unrelated writes can exceed it,
-/// because the simulated transactions are tiny. The relay limits the size of those parked events to a tenth of the outage's WAL,
-/// so this much WAL lets it park one event.
+/// because the simulated transactions are tiny. Parking writes WAL too, so the relay parks at most one byte for every ten bytes of WAL
+/// that are written during the outage. A tenth of this budget is enough for one event.
 pub const WAL_BUDGET: u64 = 10_000;
 
-/// The transaction ID of the rows of a table read, as after a restore from another server. It never becomes visible.
+/// The transaction ID of the rows of a table read. It imitates an ID that was restored from another server: [`Wal::is_visible`] is never
+/// true for it, so a resend that wrongly waited for this transaction would hang.
 pub const FOREIGN_XID: u32 = u32::MAX;
 
 /// How far one transaction advances the log. A transaction that starts at LSN `n` commits at `n + 1` and ends at `n + 3`. The slot is
@@ -211,6 +212,7 @@ impl Log for Wal {
         self.advance();
     }
 
+    /// Returns the position that must be durable before a write to the store counts. A table read waits for no such position.
     fn barrier(&self) -> Option<Position> {
         self.table_read.is_none().then(|| self.end())
     }

@@ -70,6 +70,7 @@ impl GroupAudit {
     /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns `None` if there are none.
     /// `only` is the option `--only`, which omits the later events of the rows' keys.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
+        // Of each shard's stored state, only `progress` matters here. It has the shard's cursor for each topic.
         let shards = self.resends.read_shards().await?;
 
         // Divide the rows into one range per bucket and minute.

@@ -2,6 +2,8 @@
 //!
 //! *Translating* a value converts its `${…}` references to pgoutbox's syntax, and percent-encodes its other text. If that is impossible,
 //! or the value is a secret, the URL refers to an environment variable instead, such as `PGSSLMODE`.
+//!
+//! A value's `notes` become comments in the generated configuration, and `record_assumption` adds a sentence to the import's summary.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::reference::{ImportedValue, secret_reference, translate_for_url, variable_for};
@@ -21,6 +23,7 @@ pub(super) fn url(connector: &DebeziumConnector) -> ImportedValue {
     // Translates one option. The environment variable `variable` replaces a value that cannot be translated.
     let mut part = |option: &str, variable: &str, default: &str| {
         let Some(setting) = connector.get(option) else {
+            // The port has the same default in Debezium, so using it assumes nothing.
             if option != "database.port" {
                 connector.record_assumption(format!(
                     "`{option}` is not set. The URL has `{default}` instead."

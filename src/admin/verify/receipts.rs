@@ -205,6 +205,7 @@ impl Comparison<'_> {
         // Read the records at those offsets.
         for (topic, records) in expected {
             let Some(logs) = self.logs.get(&topic.sink).cloned() else { continue };
+            // `check_records` reads each record's event ID from its headers, and calls `on_result` once per expected record.
             let headers = self.headers.clone();
             let config = self.config;
             let on_result = |index: usize, state: RecordState<'_>| {
@@ -223,6 +224,10 @@ impl Comparison<'_> {
     }
 
     /// Judges an event by what the topic has at the offset in its receipt.
+    ///
+    /// A receipt for an earlier route's topic is trusted unless that topic contradicts it. It does not if retention or compaction has
+    /// `Removed` the record, if the topic is `Unreadable`, or if the record has no ID header (`WithoutId`). The remaining state, `Lost`,
+    /// means that the offset holds another event or lies beyond the partition's end.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
         let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
         // If the receipt may come from another Kafka cluster than the one that was read, an absent record does not prove a loss.

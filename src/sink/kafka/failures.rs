@@ -1,4 +1,5 @@
-//! Finds the cause of a producer's failed deliveries, once it has been purged and all of them are known.
+//! Finds the cause of a producer's failed deliveries, for the Kafka sink. The sink first *purges* the producer, which makes librdkafka
+//! fail all remaining messages, so that the list of failures is complete.
 //!
 //! A broker rejects a batch as a whole. All its events fail with the same code, and those queued behind it are reported as
 //! purged. If a partition has exactly one rejected event, that event is therefore the cause: the *culprit*. If it has several,
@@ -153,7 +154,7 @@ impl Diagnosis {
 mod tests {
     use super::*;
 
-    /// Returns a failed delivery of 100 bytes to a partition of topic 0.
+    /// Returns the failed delivery `id`, of 100 bytes, to a partition of topic 0.
     fn failed(id: u64, partition: u32, code: Code) -> FailedDelivery {
         let id = DeliveryId(id);
         let lane = partition::lane(0, partition);

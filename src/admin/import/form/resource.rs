@@ -1,8 +1,8 @@
 //! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent for Kubernetes and the
 //! Debezium Operator, for `pgoutbox import`.
 //!
-//! Each connector becomes a [`Candidate`] for the import. An *implied* setting is one that is not in the file, and so is
-//! never reported as unused.
+//! Each connector becomes a [`Candidate`] for the import. The import reports the file's settings that it has not used. An *implied*
+//! setting is added by this module instead of being read from the file, and so is never reported.
 
 use super::{Candidate, FileContents};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
@@ -32,6 +32,7 @@ pub(super) fn read_if_recognized(
     if let Some(name) = name(tree).or(outer_name) {
         options.set_default(Setting::implied("name", name));
     }
+    // This label names the `KafkaConnect` resource, and thus the worker, that runs the connector.
     let cluster = tree.text_at("metadata.labels.strimzi.io/cluster").map(str::to_owned);
     contents.connectors.push(Candidate { options, cluster, assumptions: Vec::new() });
     Ok(true)

@@ -37,6 +37,7 @@ const SELECT: &str = include_str!("select.sql");
 /// Inserts the locked rows into the outbox, and deletes them from the schedule table.
 const MOVE: &str = include_str!("move.sql");
 /// Returns whether any row or retry is due, the position from which to scan, and the seconds that the probe took.
+/// The array `due` has the `ctid` of the first due row, if any. `OFFSET 0` keeps the planner from repeating that search for each use.
 const PROBE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL, $first_due$, $elapsed$
     FROM (SELECT ARRAY($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1) AS due OFFSET 0) AS found";
 /// Returns the subscription that writes the table, and the name of its aggregate ID column. This is separate from the
@@ -69,7 +70,8 @@ const FRAGMENTS: [(&str, &str); 10] = [
 /// The parameters of one round.
 pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
-    /// The position at which the scan starts, and the keys that are blocked before it. Those are `None` if there are too many.
+    /// The position at which the scan starts, and the keys that rows before that position block. `blocked_keys` is `None` if there are
+    /// too many such keys to remember.
     pub(super) start: &'a ScanStart,
     /// The most rows to move.
     pub(super) batch_rows: u64,
@@ -87,7 +89,8 @@ pub(super) struct RoundOutcome {
     pub(super) next: Option<ScanStart>,
     /// The server's time for finding the rows.
     pub(super) scan_time: Duration,
-    /// The subscription that writes the table, if a row is due. The publisher's relay then moves the rows, and not this one.
+    /// The logical replication subscription that writes the table, which is looked up only when a row is due. If there is one, the table
+    /// is a replica. This relay then moves nothing, because the relay of the publishing database does.
     pub(super) subscription: Option<String>,
     /// The result of the move, or `None` if none was attempted.
     pub(super) batch: Option<MovedBatch>,
@@ -149,7 +152,8 @@ impl MoveRound<'_> {
             total_time,
         ] = first_row_values(&moved);
         Ok(RoundOutcome {
-            // The position is empty if another relay was moving rows.
+            // The position is empty if another relay was moving rows. This `followed_by` builds the start of the next scan, whose
+            // blocked keys stay unknown if there were already too many.
             next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked_keys)),
             subscription: None,
             scan_time: parse_seconds(probe_time) + parse_seconds(scan_time),

@@ -170,6 +170,7 @@ async fn check_reports_a_missing_topic_without_auto_creating_it() {
         .await
         .expect_finding_and_get_fix("warning", &[&missing, "the brokers will auto-create it"]);
     assert!(fix.contains(&create), "{fix}");
+    // The "look" in this message is the metadata request that `check` has made.
     assert!(!topics.exists("order"), "created by a look");
 
     // This user cannot see that the brokers create topics automatically, so the missing topic is an error.

@@ -70,7 +70,8 @@ async fn leave_a_backlog(fixture: &mut Fixture) {
 }
 
 async fn unprocessed_rows_of_every_partition_are_sent(mut fixture: Fixture) -> ScenarioResult {
-    // Event 3 will be older than the relay's progress, but is in a table that the relay has never read.
+    // Event 3 commits before the relay stores its progress, and so will look processed. It must be sent nevertheless, because the relay
+    // has never read its table. Its `seq` of 50 sorts it between events 2 and 4.
     fixture.run_sql("CREATE TABLE other (LIKE outbox INCLUDING DEFAULTS); ALTER TABLE other ALTER seq SET DEFAULT 50").await;
     fixture.run_sql(&insert_event_sql("other", 3)).await;
     leave_a_backlog(&mut fixture).await;
@@ -152,8 +153,9 @@ async fn a_backfill_continues_from_its_cursor(mut fixture: Fixture) -> ScenarioR
     expect_equal(&has_restarted_backfill, &false)
 }
 
-/// The *baseline* is the stored last order value and creation time of the processed rows that have no `xid`. It keeps
-/// them processed when an update gives them a new `xmin`, so the recovery must not send event 1.
+/// Whether a row with a NULL `xid` is processed normally depends on its `xmin`, which an update changes. The relay therefore also stores
+/// a *baseline*: the last `seq` and creation time of such processed rows. Rows up to the baseline stay processed after an update.
+/// The baseline must survive the conversion, so the backfill after the lost slot must not send the updated event 1.
 async fn skipped_rows_without_an_xid_keep_their_baseline(fixture: Fixture) -> ScenarioResult {
     fixture
         .run_sql(&format!("{}; UPDATE outbox SET xid = NULL", insert_event_sql("outbox", 1)))
