@@ -8,6 +8,18 @@
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
 //! relay that stands by, is halted or cannot start.
+//!
+//! | Submodule | Responsibility |
+//! |---|---|
+//! | `look` | Takes the samples, which are also called *looks*, as in the report's `looked_at` |
+//! | `tables` | Samples the outbox tables and the stored state |
+//! | `watcher`, `report` | Build the report, and define its fields |
+//! | `age` | Estimates how old a WAL position is, which gives the lag in seconds |
+//! | `forecast` | Extrapolates when the retained WAL will have used up a given space |
+//! | `exhaustion` | Makes the forecasts for the slot, the WAL volume and parking |
+//! | `archiver` | Determines how far the WAL is archived |
+//! | `spill` | Measures the files to which logical decoding spills large transactions |
+//! | `backfill` | Computes the progress and remaining time of a backfill |
 
 mod backfill;
 mod report;
@@ -143,8 +155,9 @@ struct Monitor {
     /// The origin of the times that are passed to the watcher.
     began: Instant,
     standbys_checked_at: Option<Instant>,
-    /// Limits the error that the server may treat the relay as a synchronous standby.
+    /// Limits how often the monitor logs that the server may treat the relay as a synchronous standby.
     synchronous_log_limit: LogLimit,
+    /// Limits how often the monitor logs a dangerous `wal_status` of the slot.
     wal_status_log_limit: LogLimit,
 }
 
@@ -356,6 +369,7 @@ impl Monitor {
         // The WAL budget is the lag beyond which the relay parks waiting events. It can depend on the server's limit for slots.
         sample.wal_budget =
             self.tables.budget.and_then(|it| it.bytes(sample.report.max_slot_wal_keep_size));
+        // Record whether the oldest of the server's other slots belongs to a shard of this relay's own set.
         sample.is_other_slot_a_shard = sample
             .oldest_other_slot
             .as_ref()
@@ -371,8 +385,8 @@ impl Monitor {
             sample.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
 
-        // The watcher may need a listing of `pg_wal`, to measure its size or to learn how old the unconfirmed WAL is. `record_sample`
-        // then returns the position whose segment's age the listing should report.
+        // `record_sample` returns a WAL position if the watcher needs a listing of `pg_wal`. `wal_files` then measures that directory's
+        // size, and the age of the segment with that position, from which the watcher learns how old the unconfirmed WAL is.
         let now = self.began.elapsed();
         let mut disk = DiskSample::default();
         if let Some(position) = self.watcher.record_sample(now, &sample) {
@@ -501,6 +515,7 @@ async fn renew_until_tick(
             _ = ticks.tick() => return Ok(()),
             () = sleep_until(renew_at) => {}
         }
+        // `get` renews a connection that is due.
         connection.get().await?;
     }
 }

@@ -36,6 +36,7 @@ impl Walk<'_> {
             }
         }
         let spans = std::mem::take(&mut *self.span_collector.requests.lock());
+        // Count the exports for the final report, under the heading "walks".
         self.totals.add("walks", "span exports", spans.len());
         outputs.extend(spans.iter().map(|it| ("a span".to_owned(), it.body().to_vec())));
 

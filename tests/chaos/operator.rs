@@ -61,6 +61,7 @@ impl Walk<'_> {
         let timeout_ms =
             if self.step == 0 { LONG_TIMEOUT_MS } else { self.random_command_timeout_ms() };
         let mut output = self.run_command(relay, &args, timeout_ms)?;
+        // `output.code` is the command's exit code, or `None` if it was killed.
         for attempt in 0..5 {
             if output.code == Some(0) {
                 // This `init`, or an earlier one that was interrupted, may have left the creation of the slot to `pgoutbox run`.
@@ -96,7 +97,8 @@ impl Walk<'_> {
             let present = self.events_in_table(table)?;
             for &number in &existing {
                 let event = &mut self.events[number];
-                // Only the events whose rows still exist can be delivered.
+                // Only the events whose rows still exist can be delivered. Remove the obligations of all the table's events, and then add
+                // one for each row that is present.
                 if event.source == Some(table) {
                     event.obligations.remove(&relay);
                 }
@@ -246,6 +248,7 @@ impl Walk<'_> {
         };
         self.apply_fixes(relay, &check_fixes)?;
 
+        // Each stored event is identified by its relay and its number. Skipped events stay stored, but need no retry.
         let has_parked =
             self.read_parked_events().unwrap_or_default().into_keys().any(|(owner, number)| {
                 let obligation = self.events[number].obligations.get(&relay);
@@ -262,6 +265,7 @@ impl Walk<'_> {
         self.log_step("settle");
         self.end_faults_and_update_relays()?;
         self.make_scheduled_events_due()?;
+        // Write one more deliverable event to each source, which is a table or the logical messages, to prove that each still works.
         for source in self.sources() {
             let event_count = 1;
             self.write_to(source, Kind::Plain, event_count)?;
@@ -274,12 +278,14 @@ impl Walk<'_> {
         self.check_last_records()?;
         self.check_leaks()?;
 
+        // Every relay is now healthy and has no gap, so the earlier exposures do not apply to later events.
         for relay in &mut self.relays {
             relay.exposure_of_all_sources = None;
             relay.table_exposures.clear();
             relay.exit_message.clear();
         }
         self.settled_at = self.step;
+        // Count the settle point for the final report, under the heading "walks".
         self.totals.add("walks", "settle points", 1);
         self.read_all_deliveries()?;
         self.check_receipts()

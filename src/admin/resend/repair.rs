@@ -67,6 +67,7 @@ impl ResendOptions {
             .map(str::to_owned)
             .collect();
         ids.dedup();
+        // `ids` alone would also select another table's row with the same ID, so `rows` names each row together with its table.
         Self { ids, rows: Some(entries.iter().map(row).collect()), ..Self::default() }
     }
 }
@@ -74,7 +75,8 @@ impl ResendOptions {
 impl ResendJobs {
     /// Removes `entries` from the stored list of incomplete keys without resending anything.
     pub async fn dismiss(&self, entries: Vec<IncompleteEntry>) -> Result<(), Failure> {
-        // The transaction locks the relay's state while the list is edited, but does not change that state.
+        // The list is stored under `set_name`, the name of the relay or of its set of shards. The transaction locks the relay's state while
+        // the list is edited. `commit_without_saving` commits the edits to the list, and does not write the state itself.
         let transaction = StateTransaction::begin(&self.session, &self.set_name).await?;
         let removals = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Remove));
         incomplete::apply_edits(&self.session, &self.set_name, &removals).await?;

@@ -6,6 +6,15 @@
 //! - Retention compares the rows that it is about to delete.
 //! - A relay's [`Auditor`] compares new rows in the background, and those whose receipts are about to expire.
 //! - An operator compares all rows with an [`Audit`].
+//!
+//! Besides the submodules that define these types, there are:
+//!
+//! - `search`, which looks up the receipts of many rows at once.
+//! - `round`, which runs one periodic pass of the background audit.
+//! - `table_audit`, which chooses the rows of one table that a pass compares, and records how far it got.
+//! - `expiry`, which deletes old receipts during a pass.
+//! - `scope`, which reads the tables and stored states to audit. It also words two messages for operators: [`omission_reason`] says why a
+//!   table is not audited at all, and [`postponement_reason`] says why its audit starts late, if its creation time has no time zone.
 
 mod expectation;
 mod search;

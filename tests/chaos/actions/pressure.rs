@@ -5,7 +5,8 @@
 //! delivered or skipped.
 //!
 //! `walk.write()` writes random events, and `walk.totals` has the counters of the final report. A relay that is started
-//! with `has_short_waits` shortens its timers, so that an outage need not last long.
+//! with `has_short_waits` shortens its timers, so that an outage need not last long. Relays reach each sink through a `proxy`, whose
+//! `close` begins an outage and whose `listen` ends it.
 
 use rand::Rng;
 
@@ -22,8 +23,8 @@ use crate::writer::KEYS_PER_SOURCE;
 const WRITE_UNRELATED_WAL: &str =
     "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
-/// Each transaction of a backlog spreads its 8 events randomly over 4 new keys (`KEYS_PER_SOURCE`). The backlog thus uses about
-/// 115 of 32 × 4 keys, which are more than the relay loads from the parked table at once.
+/// Each transaction of a backlog spreads its 8 events randomly over 4 new keys (`KEYS_PER_SOURCE`). By chance, a tenth of those
+/// 32 × 4 keys get no event. The other 115 or so are more keys than the relay loads from the parked table at once.
 const BACKLOG_TRANSACTIONS: usize = 32;
 const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
 /// The rate limit of all shards together. The *catch-up*, the delivery of the backlog's 256 events, then takes about 4 s.
@@ -101,7 +102,7 @@ pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
     for _ in 0..BACKLOG_TRANSACTIONS {
-        // Events go to the `KEYS_PER_SOURCE` keys that follow the retired ones, so this switches to a new set of keys.
+        // The walk writes to `KEYS_PER_SOURCE` numbered keys, after skipping the first `retired_keys`. This thus switches to unused keys.
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }

@@ -35,6 +35,7 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
         walk.schema_versions = register_version(&walk.schema_registry, walk.schema_versions + 1);
     }
     let newest = walk.schema_versions;
+    // `schema_versions` counts the registered versions, which are numbered from 1.
     let earlier = walk.rng.random_range(1..walk.schema_versions);
     walk.log_detail(format!("versions {newest} and {earlier}"));
     let events_per_kind = 2;

@@ -19,6 +19,7 @@ async fn a_period_is_resent_with_the_later_rows_of_its_keys() {
         fixture.keyspace.insert(OutboxRow::aged(n, key, age_minutes * 60)).await;
     }
     run_successfully(&fixture.settings, "init");
+    // Event 6, of key 3, gets the current time.
     let last = fixture.insert(6, 3).await;
     // The `clean` below deletes a row only after the last sweep of its minute, so schedule a single sweep after one second.
     fixture.settings =
@@ -88,7 +89,8 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
         &format!("{resend} --only --to-topic {rebuild}"),
         &["is compacted"],
     );
-    // Without `--only`, the topic gets all events of the key. `--topic` is an alias of `--to-topic`.
+    // Without `--only`, the topic gets all events of the key. `--topic` is an alias of `--to-topic`, and `--strict` makes the command fail
+    // if any selected event is not sent.
     let plan = format!("300 events to `{rebuild}` instead of");
     let redirect = format!("{resend} --topic {rebuild} --strict");
     assert_contains_all(&run_successfully(&fixture.settings, &redirect), &[&plan, "300 of 300"]);
@@ -98,6 +100,7 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_be_canceled() {
     // Cancel a slow resend after its first record, which follows 300 original and 301 resent records.
     run_successfully(&fixture.settings, "resend --all --rate 1 --no-wait");
     fixture.reader.read_count(602);
+    // A plain cancellation still finishes the keys that were started, and says that their events follow. `--force` stops immediately.
     assert_contains_all(
         &run_successfully(&fixture.settings, "resend --cancel --no-wait"),
         &["still follow", "--force"],

@@ -26,6 +26,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     let mut abandoned_slots = InactiveSlot::all_except(session, needed_slot).await?;
 
     // Leave out the slots of the other shards in this relay's set, because `pgoutbox check` reports inactive shards separately.
+    // `Members` lists the shards that are stored under the set's name.
     let set_name = config.source.sharding.set_name.as_deref().unwrap_or_default();
     let Members(shards) = Members::read(session, set_name).await?;
     abandoned_slots.retain(|abandoned| {

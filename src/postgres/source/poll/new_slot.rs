@@ -70,6 +70,7 @@ impl Poller {
             |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|cursor| cursor.oid == oid);
         let is_stuck =
             |oid: u32| !has_cursor(oid) && state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
+        // `has_polled` says that this session has completed a round through all tables.
         let has_caught_up =
             self.has_polled && self.pinned_tables().all(|table| is_stuck(table.oid));
         if self.new_slot.started_at.is_none() && (has_caught_up || !may_poll) {
@@ -91,10 +92,12 @@ impl Poller {
                 && self.new_slot.started_at.is_none_or(|since| since.elapsed() >= POLLING_PAUSE));
         };
 
+        // `record_slot` stores the position and time of the slot's creation. `attach_slot` makes the slot the relay's source, and pins
+        // every table, because the rows that committed before `position` must still be read from the tables.
         let slot_name = &self.feed.ledger.owner.holder.slot;
         record_slot(session, slot_name, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
-        // The poller's next step deals with the rows from before the slot's start, and should follow without a pause.
+        // The poller's next step deals with those pinned tables, and should follow without a pause.
         self.next_pause = Duration::ZERO;
         Ok(false)
     }

@@ -20,7 +20,7 @@ const SPACING_DECAY_FACTOR: f64 = 0.975;
 /// This is added to the spacing before it is multiplied, and subtracted afterwards. Multiplication alone could neither
 /// raise a spacing of zero nor bring one back to zero.
 const SPACING_OFFSET: Duration = Duration::from_millis(5);
-/// Caps the spacing, so that successes bring it back to zero within 8 s.
+/// Caps the spacing, so that a recovery is quick. About 150 successes bring this value back to zero, and their delays total less than 8 s.
 const MAX_SPACING: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]

@@ -84,7 +84,9 @@ impl Parker {
         } else {
             self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
-                // From now on, intake must not send a backfilled event a second time, because it may have been skipped.
+                // The slot can stream an event that a backfill has already settled, and `intake` sometimes sends it again to keep its key in
+                // order. That could deliver a skipped event. With this flag, `intake` leaves such events to a new session instead, which
+                // reads from the store which events were skipped.
                 self.has_skipped = true;
             }
             self.advance_request(cx);
@@ -136,6 +138,8 @@ impl Parker {
         if self.has_skip_request() {
             cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::withdraw_retries);
         }
+        // Bring the store up to date: recall the events that follow a rejected one or whose destination is blocked, write all held
+        // events, and delete the rows of delivered ones.
         self.recall_blocked(cx);
         self.write_held(cx, Flush::ForRequest);
         self.remove_delivered();
@@ -167,7 +171,7 @@ impl Parker {
         result: Result<(Vec<Place>, StoreContent), Failure>,
     ) -> Option<Result<ParkedAnswer, Failure>> {
         let request = self.request.take()?.request;
-        // The request may have committed before it failed.
+        // A failed retry or skip may have committed nevertheless. The flag makes the queues count as stale, so that a refresh follows.
         if result.is_err() && request != ParkedRequest::Refresh {
             self.queues.has_uncertain_change = true;
         }
@@ -177,6 +181,7 @@ impl Parker {
             match request {
                 ParkedRequest::Retry(_) => self.complete_retry(cx, &affected, content),
                 ParkedRequest::Skip { filter, reason, by } => {
+                    // Each skipped event that was held in memory gets a receipt with the operator's name and reason.
                     let skipped = Disposition::new(
                         FinalOutcome::Skipped,
                         Some(by.clone()),
@@ -199,7 +204,8 @@ impl Parker {
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
         let events = content.totals.events;
         let keys = content.queues.len() as u64;
-        // Correct the estimate of how full the store is. The queues count the parked events, but not the dead letters.
+        // Correct the estimate of how full the store is. The queues count the parked events themselves, so they need only the number of
+        // dead letters and the total size.
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         if self.is_stale() {
             self.reconcile_without_skips(cx, content);
@@ -308,7 +314,8 @@ impl Parker {
         self.must_reconcile = false;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         // `content.kept` lists the stored events that the source may still redeliver. `replay` recognizes them, so that they
-        // are not sent or stored twice. Without a barrier, the default position makes their confirmation wait for nothing.
+        // are not sent or stored twice. A recognized event may be confirmed once `content.barrier` is durable. If the store gives no
+        // barrier, position zero takes its place, so that there is no wait.
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
 
@@ -333,7 +340,8 @@ impl Parker {
                 // A held event can have a copy in the store for operators to list, which is normally deleted when the event is
                 // settled. That row now records the skip, so it must stay.
                 self.queues.keep_stored_row(event.number);
-                // If the event became in doubt under an earlier place, record that for the current one, which the caller looks up.
+                // `complete_skip` looks up the events in doubt by their place, but polling and backfills give a row a new place whenever
+                // they read it again. If this event is in doubt, record that under its current place too.
                 convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);
             }

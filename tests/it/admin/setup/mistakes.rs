@@ -3,7 +3,7 @@
 //!
 //! `database.insert` takes an aggregate type, an aggregate ID and an event number. `run_parked` runs `pgoutbox parked`, and
 //! `parked_numbers` lists the numbers of the stored events in a given state. `with_short_waits` makes the relay park an event after 1 s.
-//! The relay's role has the name of the test's database.
+//! The relay's role has the name of the test's database. `stdout_settings` configures a relay whose only sink, `out`, prints its events.
 
 use std::fs;
 

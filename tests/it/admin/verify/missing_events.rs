@@ -8,6 +8,7 @@
 //!
 //! `route_to` returns settings that send every event to one topic. `write` takes an aggregate type and only inserts the events, each with
 //! its own key. `write_and_relay` inserts events of the type `order`, and runs a relay until it has delivered everything that is pending.
+//! `advised_commands` extracts the fixes' commands from a report's text, and `history.resend` runs such commands.
 
 use serde_json::{Value, json};
 

@@ -49,6 +49,7 @@ async fn grant_only_select(database: &Database) {
     database.sql().run(&grants).await;
 }
 
+/// Restricts the relay's role to `SELECT`, and starts a trial with these further command-line `options`, which may be empty.
 async fn start_preview(database: &Database, options: &str) -> Relay {
     grant_only_select(database).await;
     let trial = start_trial_at(&database.relay_url(), options).await;
@@ -131,6 +132,7 @@ async fn a_broker_gets_only_new_rows(server: Server) {
 
     let _trial = start_preview(&database, &format!("--kafka {}", kafka_brokers())).await;
     database.sql().run("UPDATE outbox SET processed_at = now() WHERE id IN (1, 51000)").await;
+    // The database's unique name serves as the aggregate type, so that the default route gives this test its own topic.
     database.insert(name, "a", 1).await;
 
     let mut reader = Reader::new(&Topics::named(&kafka_brokers(), &format!("outbox.event.{name}")));

@@ -42,6 +42,7 @@ async fn a_parked_row_is_marked_only_after_its_delivery(server: Server) {
 async fn wait_unmarked(fixture: &Fixture, numbers: &str) {
     let query = "SELECT coalesce(string_agg(payload->>'n', ',' ORDER BY payload->>'n'), '')
                  FROM outbox WHERE processed_at IS NULL";
+    // `Err` means "not yet". The wait fails only if the value in it stays unchanged for too long.
     wait_while_progressing(&format!("only `{numbers}` to have no mark"), async || {
         let unmarked = fixture.database.sql().value(query).await.unwrap();
         if unmarked == numbers { Ok(()) } else { Err(unmarked) }

@@ -6,7 +6,7 @@
 //!
 //! A failure of the class `Poison` blames the event, and one of the class `Fixable` blames something that an operator must
 //! fix. `setup::start` takes the topics that the sink knows at startup, and `event` takes a topic, a key and a value. Each
-//! driver numbers its events from 0.
+//! driver numbers its events from 0. `end_backoffs` followed by `retry_parked` imitates an operator's `pgoutbox parked retry`.
 
 use pgoutbox::internals::failure::FailureClass;
 use pgoutbox::internals::routing::RoutedEvent;
@@ -94,6 +94,7 @@ async fn consecutive_rejections_are_attributed_to_the_topic() {
     driver.run_until_settled().await;
     driver.push([RoutedEvent { key: None, ..numbered_event(&topic, 6) }]);
     driver.run_until_settled().await;
+    // Event 6 is the sixth to be rejected, after events 0 to 4. "It has taken one" means that the topic has accepted event 5.
     let (_, sixth_rejection) = &driver.poison[5];
     assert_eq!(sixth_rejection.class(), FailureClass::Poison, "it has taken one");
     driver.stop().await;
