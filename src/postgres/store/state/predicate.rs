@@ -18,7 +18,7 @@
 //! A backfill has three *phases*. `Stable` reads the old rows without an order value, `Recent` those that were written or updated since,
 //! and `Ordered` the rows with an order value.
 //!
-//! A *progress* is a snapshot and a *horizon*, the ID of the oldest transaction that was still running. It covers a row if the snapshot
+//! A *progress* is a snapshot and a *horizon*, which is a transaction ID. The progress covers a row if the snapshot
 //! sees the row's transaction, or if the row's `xmin` is below the horizon.
 
 use super::{
