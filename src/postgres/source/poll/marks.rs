@@ -369,7 +369,8 @@ impl RowsToMark {
         // The result lists the locked rows with their locker's process ID, and the missing rows.
         //
         // `ctid = ANY (…)` fetches rows directly. A `ctid` is unique only within a partition, so `(tableoid, ctid)` is tested too, and
-        // `IS TRUE` keeps the planner from turning that test into a join. // `RESTORE_SEARCH_PATH_SQL` undoes the relay's own `search_path`, because the application's triggers may use unqualified names.
+        // `IS TRUE` keeps the planner from turning that test into a join.
+        // `RESTORE_SEARCH_PATH_SQL` undoes the relay's own `search_path`, because the application's triggers may use unqualified names.
         let sql = format!(
             "{RESTORE_SEARCH_PATH_SQL}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (
