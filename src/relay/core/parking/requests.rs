@@ -84,9 +84,9 @@ impl Parker {
         } else {
             self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
-                // The slot can stream an event that a backfill has already settled, and `intake` sometimes sends it again to keep its key in
-                // order. That could deliver a skipped event. With this flag, `intake` leaves such events to a new session instead, which
-                // reads from the store which events were skipped.
+                // The slot can stream an event that a backfill has already settled, and `intake` sometimes sends it again to keep its key
+                // in order. That could deliver a skipped event. With this flag, `intake` leaves such events to a new session instead,
+                // which reads from the store which events were skipped.
                 self.has_skipped = true;
             }
             self.advance_request(cx);
