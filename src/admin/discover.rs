@@ -1,6 +1,9 @@
 //! Inspects a database for `run --url` and `init --example`, which have no configuration file.
 //!
 //! It finds the tables that look like outboxes, a usable publication and a name for the relay. It changes nothing.
+//!
+//! - `frameworks` lists the outbox tables of well-known application frameworks.
+//! - `guess` derives from a table's column names which column has which role. The result is a [`Guess`].
 
 mod frameworks;
 mod guess;
@@ -85,7 +88,7 @@ impl Catalog {
 
 /// Returns a warning if the table's payload column has the type `oid`, and so only refers to a large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
-    // A guess assigns roles to the columns by their names.
+    // Take the column that is guessed to hold the payload, or else the one named `payload`. `oid_columns` are those of the type `oid`.
     let guess = Guess::of(table);
     let payload =
         guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());

@@ -3,12 +3,16 @@
 //! The publication is created before the slot, because PostgreSQL cannot decode the changes that predate a publication.
 //! The command records the slot in the stored state only after creating it. Existing objects are kept, so a second `init` changes
 //! nothing.
+//!
+//! - `database` runs the steps of the command against the server.
+//! - `inbox` implements `init --inbox`, which creates the table in which a consumer records its handled events, to detect duplicates.
 
 mod database;
 pub mod inbox;
 
 use std::time::Duration;
 
+// `reshard` uses these to create a new set of shards, which stays *pending* until it takes over from the old set.
 pub(super) use self::database::{PendingStep, prepare_pending_shards};
 use super::connection::admin_settings;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};

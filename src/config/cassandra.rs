@@ -91,8 +91,8 @@ pub struct CassandraConfig {
     pub lease: Duration,
     /// How long retention keeps processed rows. With `None`, they are never deleted.
     pub keep: Option<Duration>,
-    /// Whether a sweep adds a header to its events. A sweep repeats some delivered events on purpose, and the header keeps
-    /// a receiver that deduplicates from discarding them.
+    /// Whether a sweep adds a header with its time to its events. After a late row, a sweep sends the later events of that key again, so that
+    /// the key ends on its newest event. The header keeps a receiver that deduplicates from discarding those repeats.
     pub adds_sweep_header: bool,
 }
 
@@ -146,6 +146,7 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
     // `read_or(key, default, parser)` reads an optional key, whose default is written as YAML.
     // `require(key, substitute, parser)` reads a mandatory key. Its substitute, such as "unset" or "64", is not a default. It only
     // lets `config validate` go on to find further errors after it has reported this key as missing or invalid.
+    // `need(key)` returns the value of a mandatory key that has no substitute.
     let keyspace = fields.require("keyspace", "unset", parse_identifier)?;
     let table = fields.read_or("table", "outbox_events", parse_identifier)?;
     let partitions =

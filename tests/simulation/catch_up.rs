@@ -5,6 +5,7 @@
 //! - `Insert` takes a key, a topic and a kind. Topic 0 is a healthy Kafka topic, and 2 and 3 are RabbitMQ exchanges.
 //! - `RunSource`, `RunSink` and `RunStore` let one component do its pending work, and `Run` lets all of them.
 //! - `Deny` makes the broker deny access to a topic, until `Allow`.
+//! - Ten rounds of `RunStore` and `RunSink` begin a catch-up: the store loads parked events, and the sink acknowledges the first few.
 //! - `Wait` takes milliseconds. Rejected events are parked within 11 s, and retried within 60 s.
 //! - `ExpectInFlight` asserts the number of a sink's unacknowledged messages, and `ExpectStored` that of the parked events.
 //! - `ExpectSteadyCatchUp` delivers everything, and checks that each key and the confirmed position keep advancing.
@@ -53,6 +54,7 @@ fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
 
 #[test]
 fn loaded_events_that_exceed_the_window_do_not_pause_live_events() {
+    // The catch-up has 300 parked events to load into memory, far more than the window's 64. A new event for Kafka must still be sent.
     let mut actions = vec![Deny(EXCHANGE)];
     actions.extend(park_transaction(0).repeat(10));
     actions.extend([Allow(EXCHANGE), Wait(60_000)]);
@@ -74,6 +76,7 @@ fn begin_catch_up_before_a_backlog(transactions: usize) -> Vec<Action> {
     actions.extend([RunStore, RunSink(RabbitMq)].repeat(10));
 
     actions.extend([Insert(1, EXCHANGE, Valid), Commit].repeat(300));
+    // Let the relay read and park as many of the new events as it will. The sink does not run, so nothing more is acknowledged.
     actions.extend([RunSource, Wait(250), RunStore, RunStore].repeat(20));
     actions
 }
@@ -105,6 +108,7 @@ fn a_catch_up_shrinks_a_store_that_is_over_half_full() {
 fn one_parked_event_before_a_backlog() -> Vec<Action> {
     let mut actions = vec![Deny(EXCHANGE), Insert(0, EXCHANGE, Valid), Insert(0, 0, Valid)];
     actions.extend([Run, Wait(11_000), Run, Run]);
+    // The backlog goes to the other exchange, which is healthy.
     for _ in 0..200 {
         actions.extend([Insert(1, EXCHANGE + 1, Valid), Commit]);
     }

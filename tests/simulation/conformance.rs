@@ -5,6 +5,8 @@
 //! and their commit LSN. `store.open` starts a new session whose stream begins at the given LSN. `StoreJob::Remove` takes
 //! the places to remove from their queues, and those of them that stay stored as dead letters.
 //!
+//! `subjects` defines the stores under test, except for Cassandra's.
+//!
 //! A *refusal* is the history of an event's failed deliveries. After a write, `missing` lists the events that were not stored.
 //! A refusal's `letter` is set while a dead letter has yet to reach its dead-letter destination.
 //!
@@ -96,6 +98,7 @@ async fn a_repeated_write_keeps_the_row_and_takes_the_newer_refusal(
     ] {
         park(store, [event]).await;
     }
+    // One queue with one event remains. It has the newest of the refusals, which is the one with 2 attempts.
     let stored = content(store).await;
     assert_eq!((queues(&stored), stored.queues[0].sink.as_deref()), (vec![(1, 1)], Some("kafka")));
     assert_eq!(attempts(stored), 2);
@@ -137,7 +140,8 @@ async fn queues_are_loaded_in_order_and_in_pages(store: &mut impl StoreUnderTest
 async fn removal_is_idempotent_and_keeps_dead_letters(store: &mut impl StoreUnderTest) {
     park(store, [1, 2, 3].map(|id| event(id, 0))).await;
     let before = content(store).await.barrier;
-    // Event 1 is delivered, and event 2 becomes a dead letter.
+    // Event 1 is delivered, and event 2 becomes a dead letter. The answer counts only the delivered event, whereas the totals count
+    // the two that stay stored.
     for _ in 0..2 {
         let answer = store
             .call(StoreJob::Remove(vec![place(1), place(2)], vec![(place(2), refusal(1))]))
@@ -219,7 +223,7 @@ async fn reopening_keeps_everything_but_halted_copies(store: &mut impl StoreUnde
     )
     .await;
     assert_eq!(redeliverable_ids(&content(store).await), [1, 2, 3]);
-    // A stream that starts at LSN 2 cannot redeliver event 1.
+    // A stream that starts at LSN 2 cannot redeliver event 1. Events 1 and 2 are still queued, and the total includes the dead event 3.
     let found = store.open(2).await;
     assert_eq!(
         (queues(&found), redeliverable_ids(&found), found.totals.events),
@@ -338,6 +342,7 @@ async fn apply_request(
     }
 }
 
+/// Returns a summary of what the store holds, by applying a request that changes nothing.
 async fn content(store: &mut impl StoreUnderTest) -> StoreContent {
     apply_request(store, ParkedRequest::Refresh).await.1
 }

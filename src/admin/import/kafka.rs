@@ -2,6 +2,7 @@
 //!
 //! A value can contain references, such as `${HOST}`. `translate_value(value, variable)` converts them to pgoutbox's syntax. If that
 //! is impossible, the result refers to the environment variable `variable` instead, which the user must set.
+//! `variable_for` builds such a variable's name: `KAFKA` and `linger.ms` give `KAFKA_LINGER_MS`.
 
 mod login;
 mod certificates;
@@ -50,6 +51,7 @@ impl<'a> Producer<'a> {
     }
 }
 
+/// Returns the sink's settings as the YAML mapping `{kafka: …}`.
 pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError> {
     let producer = Producer { connector };
     let mut kafka = Mapping::default();

@@ -67,12 +67,14 @@ pub async fn check(
 
     let all_tables_match_config = columns_needed.len() == tables.len();
     if all_tables_match_config {
+        // If the relay is a shard, its publication must have these row filters, which select the shard's rows.
         let filters = catalog.shard_predicates();
         let mut coverage =
             publication::coverage(session, source, &tables, &columns_needed, &filters).await?;
         // If a missing table was renamed, its failure should give the new name.
         relays::explain_missing_tables(session, &mut coverage).await?;
         findings.extend(coverage_findings(source, &tables, &coverage));
+        // A table is *restricted* if it is published with a row filter or a column list.
         preflight.restrictions = coverage.restricted.iter().map(restriction_finding).collect();
         findings.extend(preflight.restrictions.iter().cloned());
         preflight.coverage = Some(coverage);
@@ -130,6 +132,7 @@ fn coverage_findings(
     coverage: &Coverage,
 ) -> Vec<Finding> {
     let publication = &source.publication;
+    // Each omission is a failure whose message begins with the object concerned, which becomes the subject of its finding.
     let mut findings: Vec<_> =
         coverage.omissions.iter().map(Finding::from_failure_with_leading_subject).collect();
     if findings.is_empty() {

@@ -69,7 +69,8 @@ impl StateFormat {
 
     /// Returns the format that the columns of `pgoutbox.relay` allow.
     pub async fn of_table(session: &SqlSession) -> Result<Self, Failure> {
-        // The table has format 0 if it lacks all the columns that later releases added.
+        // `TABLES` pairs the name of each state table with a list of columns. For `relay`, these are the columns that came after format 0,
+        // so the table has that format if it lacks all of them.
         let [(relay_table, added_columns), _parked_table] = TABLES;
         Ok(match table_state(session, relay_table, added_columns).await? {
             TableState::LacksColumns(columns) if columns.len() == added_columns.len() => Self::V0,

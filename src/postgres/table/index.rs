@@ -51,7 +51,8 @@ impl Table {
         // selects a single shard, so it is left out of the index, which all shards share.
         let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
-        // The index is partial: it has only the rows that the relay has not marked yet.
+        // The index is partial: it has only the rows that the relay has not marked yet. It is sorted by the identity column or, without
+        // one, by the creation time (if any) and the ID.
         let order = self.unmarked_index_keys();
         let is_unmarked = status_column.is_unmarked_sql();
         let definition = format!("({order}) WHERE {is_unmarked}{filter}");

@@ -99,6 +99,7 @@ mod tests {
         histogram.add(10_000.0);
         let [p50, p99, p100] =
             [0.5, 0.99, 1.0].map(|fraction| histogram.quantile(fraction).unwrap());
+        // These ranges are the buckets that contain 0.004 s and 0.2 s.
         assert!((0.0025..=0.005).contains(&p50), "{p50}");
         assert!((0.1..=0.25).contains(&p99), "{p99}");
         assert_eq!((p100, histogram.count()), (600.0, 100));

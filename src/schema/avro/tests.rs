@@ -2,6 +2,7 @@
 //! decoder of `apache-avro`, with which it shares no code.
 //!
 //! In expected bytes, Avro's zigzag encoding doubles every non-negative integer, length and union branch index.
+//! The first argument of `encode_json` and `encode_text` is a *prefix*: bytes that are copied in front of the encoded value.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value as Avro;
@@ -265,7 +266,8 @@ fn a_branch_can_be_named_in_a_union_that_also_has_a_map() {
     // The first byte is the doubled branch index: 0 for the map, and 2 for the record.
     let branch = |json: &str| schema.encode(json.as_bytes()).unwrap()[0];
     assert_eq!([r#"{"map": {"a": "b"}}"#, r#"{"x.A": {"a": "b"}}"#].map(branch), [0, 2]);
-    // The map cannot hold an object, so the first `map` names the branch. It can hold a string, so the second `map` is a key.
+    // The map's values are strings. In the first input, the member `map` has an object, so it can only be the name of the branch.
+    // In the second input, it has a string, so it is an ordinary entry of the map.
     for (json, decoded) in
         [(r#"{"map": {"a": "b"}}"#, r#"{"a":"b"}"#), (r#"{"map": "b"}"#, r#"{"map":"b"}"#)]
     {

@@ -44,5 +44,6 @@ pub fn decoding_memory(walk: &mut Walk, _: usize) -> Result<bool> {
 /// Toggles `large_transactions: stream`, which changes the version of the pgoutput protocol.
 pub fn switch_protocol(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.relays[relay].streams_large_transactions = !walk.relays[relay].streams_large_transactions;
+    // This picks at random whether the change takes effect by a restart, by a reload, or only at some later restart.
     walk.deploy_config(relay)
 }

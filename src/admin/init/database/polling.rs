@@ -1,5 +1,8 @@
 //! Implements the steps of `init` for a polling relay: indexes, the privilege to update status columns, wakeup triggers
 //! and the stored state. A relay in WAL mode uses the steps for indexes and status columns too.
+//!
+//! The functions of `live` run their SQL on the connected database, as opposed to writing it into a script. `Catalog::read` describes the
+//! configured tables, and any further ones whose OIDs it is given.
 
 use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
@@ -48,6 +51,7 @@ impl Init<'_> {
         if is_new {
             // This decides whether the rows that the tables already have are sent or skipped.
             let existing = self.decide_existing_rows().await?;
+            // The new relay starts by reading its tables, rather than at a position of a slot.
             self.create_state(name, &existing, StartingPoint::Tables).await?;
         } else {
             self.register_added_tables(name).await?;

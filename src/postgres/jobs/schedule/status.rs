@@ -1,6 +1,9 @@
 //! Reads the state of a schedule table, for the monitor and the commands `check`, `wait` and `trace`. Only `trace` reads
 //! rows that are not due.
 //!
+//! A *schedule table* holds future events, which the relay moves to the outbox once they are *due*, at their time `deliver_at`.
+//! `schedule_id` identifies a row in that table, and `schedule_created_at` is the time of its insertion.
+//!
 //! A row that could not be moved to the outbox has an `error`. It is *retried* if it also has a `schedule_retry_at`, and
 //! has otherwise *failed* until an operator acts. Errors are redacted, because they can quote a payload. The statements
 //! are templates, whose `$name$` placeholders [`ScheduleTable::sql`] fills in.
@@ -240,7 +243,7 @@ impl ScheduleTable {
         role: Role,
         value: &str,
     ) -> Result<Vec<ScheduledRow>, Failure> {
-        // The detour through JSON formats the time as ISO 8601.
+        // Converting the time to JSON and back to text (`#>> '{}'`) formats it as ISO 8601. `concat` turns a NULL into an empty string.
         let select = self.sql(&format!("SELECT concat({EVENT_ID}) AS id, concat(to_json(deliver_at) #>> '{{}}') AS due_at, error, schedule_retry_at IS NOT NULL AS is_retried FROM $schedule$ AS found"));
         let limits = Limits::INHERITED.with(QuerySetting::NoRowSecurity);
         // The column can have one of several names, which are tried in turn.

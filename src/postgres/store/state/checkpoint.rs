@@ -21,8 +21,8 @@ pub struct Checkpoint {
     /// format 1 release has run since, and this checkpoint is outdated.
     pub epoch: Option<i64>,
     pub source: Source,
-    /// All events before this position are settled. Polled rows have no LSN, so polling adds 1 to the position for each page of rows.
-    /// The WAL grows faster than that, so the value stays below the end of the WAL.
+    /// All events before this position are settled. Polled rows have no LSN, so polling makes up positions by adding 1 for each page of rows.
+    /// The WAL grows faster than that, so a made-up position never gets ahead of the server's real LSNs.
     pub position: Lsn,
     /// The rows that are processed in every table that is not pinned.
     pub progress: Progress,
@@ -34,7 +34,7 @@ pub struct Checkpoint {
     pub backfill: Option<BackfillCursor>,
     /// Whether a slot with the relay's name belongs to it. This matters only while `source` is [`Source::Tables`].
     pub owns_slot: bool,
-    /// Whether that slot must be dropped rather than used.
+    /// Whether the relay has given up that slot when it switched to reading the tables. The slot must then be dropped, and not read again.
     pub discards_slot: bool,
     /// The relay may replace its slot if the server fails to decode WAL before this position. `pgoutbox recover` sets it.
     pub replace_before: Lsn,
@@ -82,7 +82,7 @@ pub struct BackfillCursor {
     pub rows: Option<u64>,
 }
 
-/// The parts of a backfill, in sequence.
+/// The parts of a backfill, in sequence. A row's *order value* is its value in the order column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BackfillPhase {

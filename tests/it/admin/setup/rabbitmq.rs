@@ -2,6 +2,7 @@
 //!
 //! The RabbitMQ sink is named `tasks`, and `EXCHANGE` is the exchange of its catch-all route.
 //! The JSON passed to `create_exchange` and `create_queue` has their AMQP arguments. `bind` takes an exchange, a queue and a binding key.
+//! `init` and `check` run those commands. `report.findings(level)` returns the text of each finding with that severity.
 
 use serde_json::json;
 

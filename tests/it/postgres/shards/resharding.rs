@@ -9,6 +9,7 @@
 //! exceeds the limit of its topic, `order`, and is therefore parked.
 //!
 //! `wait_parked` waits until exactly the events with the given numbers are parked. Event N has the payload `{"n": N}`.
+//! All events that are inserted for one shard have the same ordering key, so they wait behind an oversized one.
 
 use super::{Fixture, ShardSet, order_workload, wait_all_in_state, wait_for_success};
 use crate::support::{
@@ -98,6 +99,7 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
     fixture.insert_in_shard(1, 2, /* event number */ 1).await;
     leave_reshard_pending(&fixture, &new).await;
     fixture.insert_in_shard(1, 2, /* event number */ 2).await;
+    // Only the old slot has event 1. The new set has event 2, but must not send it ahead of event 1.
     let mut new_relays = new.start_all();
     wait_all_in_state(&mut new_relays, "standby").await;
     let mut reader = Reader::new(&fixture.topics);
@@ -110,6 +112,7 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
     .await;
     fixture.reshard(&new).await;
     wait_all_in_state(&mut new_relays, "streaming").await;
+    // The old relay halts, and logs that the outbox now has two shards.
     old_relay.wait_state("halted").await;
     old_relay.wait_for_log(&["2 shards"]).await;
     fixture.insert_in_shard(1, 2, /* event number */ 3).await;
@@ -196,6 +199,7 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     );
     handover.run(&handover_sql).await;
 
+    // The relay must notice the new set. Had it recreated its stored state, the list below would have the entry `state <name>`.
     relay.wait_for_log(&["is relayed by 2 shards"]).await;
     assert!(
         !fixture.slots_publications_and_states().await.contains(&format!("state {name}")),

@@ -8,6 +8,9 @@
 //! `judge_topics` runs the checker on a workload's *history*, which lists its events, and `assert_newest_last` asserts the
 //! conditions above. A key *returns*, as in `die_before_return`, when its parked events are drained and its new events are sent
 //! directly again.
+//!
+//! `reader.read_count(n)` waits until the topics have `n` records in total, and `read_all_committed` until they have every committed
+//! event. `with_short_waits` makes the relay park held events after 1 s, and limits its backoff to 3 s.
 
 use rand::Rng;
 

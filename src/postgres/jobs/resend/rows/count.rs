@@ -40,7 +40,7 @@ impl ResendTable {
     ) -> Result<ResendTotals, Failure> {
         let operation = format!("counting events in `{}`", self.table.name);
         // `KeyColumns` normally describes an ordering key. It is used here because it can rebuild a row's columns from the values of
-        // its parts. That does not involve `sufficient_parts`.
+        // its parts. `sufficient_parts` only decides whether a row has an ordering key, so its value does not matter here.
         let columns = KeyColumns { parts: self.readable_parts(parts), sufficient_parts: None };
         // If whole JSON documents are read, each row is returned as a group of one. Grouping by the documents would make the
         // server copy all of them to temporary files.
@@ -108,14 +108,15 @@ impl ResendTable {
     /// Builds the query without its `GROUP BY`. Each result row has the expression `group_size`, the total of matching rows,
     /// the total of matching keys, and then the values of `parts`.
     fn count_query(&self, parts: &[KeyPart], group_size: &str) -> String {
-        // These are SQL for the hash of a row's key, its position in the key, whether it matches the filter, and whether it
-        // is an event of this relay at all.
+        // These fields are SQL expressions. `key` is the hash of a row's ordering key, and `place` sorts the rows of one key.
+        // `condition` selects the rows that match the operator's filter, and `are_events` all rows that are events of this relay.
         let Self { key, place, condition, are_events, .. } = self;
         let table = self.table.name.sql();
 
         let mut definitions = String::new();
         let mut names = String::new();
         for (index, part) in parts.iter().enumerate() {
+            // `output_text` formats the value as pgoutput would, so that the routes see the same text as for a streamed row.
             let value = output_text(&key_part_sql(&self.table.shape, part));
             // The column's own collation may treat texts as equal that the routes distinguish.
             definitions.push_str(&format!(", ({value}) COLLATE \"C\" AS value_{index}"));

@@ -175,7 +175,7 @@ impl SinkDispatcher {
                 Some(event) if failure.is_unavailability() => {
                     let is_first_failure = self.breakers.on_failure(event, failure, now);
                     key_failed_before = !is_first_failure;
-                    // The first two kinds indicate overload. The third does so only once the breaker of the destination or the
+                    // `Throttled` and `TimedOut` indicate overload. `Unavailable` does so only once the breaker of the destination or the
                     // sink has opened. No lane is given, because a sink with slots has no partitions with breakers of their own.
                     let lane = None;
                     let is_overload = failure.kind() != FailureKind::Unavailable
@@ -235,7 +235,8 @@ impl SinkDispatcher {
         if failure.scope() != FailureScope::Unknown {
             return false;
         }
-        // Parking already retries this key with a backoff, so the lane does not add retries of its own.
+        // This is the first failure of an event that parking has sent again, for a key that was already failing. Parking has its own
+        // backoff for that key, so the event goes straight back to it.
         let is_parking_retry = key_failed_before && attempts == 1 && event.origin.retry().is_some();
         if is_parking_retry {
             return true;
@@ -369,7 +370,8 @@ impl SinkDispatcher {
         }
 
         let pause = returned::backoff(attempts, jitter);
-        // Only one particular attempt of each event is logged, so a problem that ends sooner causes no warning.
+        // Only one particular attempt of each event is logged, so a problem that ends sooner causes no warning. `rejection_log` also limits
+        // the rate of these warnings. If it admits one, it returns how many it has suppressed since the previous one.
         if attempts == returned::LOGGED_ATTEMPT
             && let Some(suppressed) = self.rejection_log.admit(now.instant)
         {
@@ -379,6 +381,7 @@ impl SinkDispatcher {
                 fix = failure.known_fix().unwrap_or(""), suppressed, "event rejected; retrying with backoff"
             );
         }
+        // `requeue` returns false if the delivery is no longer in flight, as after a reset.
         if self.order.requeue(id, now.instant + pause) {
             self.metrics.retries.inc();
             outcomes.has_requeued_events = true;
