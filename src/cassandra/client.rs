@@ -1,6 +1,10 @@
 //! Runs CQL statements for the whole Cassandra backend, and converts the driver's errors to [`Failure`]s.
 //!
 //! The client never retries a statement or lowers its consistency. Its methods take a `table` only to name it in errors.
+//!
+//! - `value` has the data types: a [`Param`] is a bound value, [`Cells`] are the values of one row, and [`Rows`] is a whole result.
+//! - `error` classifies the driver's errors. Its [`ReadSplitter`] tells a caller whether to repeat a failed read in smaller parts.
+//! - `connect` opens the driver's session, and `renewal` replaces that session when a TLS file changes.
 
 mod value;
 mod error;

@@ -5,7 +5,8 @@
 //! template that the user wrote has its line and column in the file. A built-in one has *no location*, which is `Location::default()`.
 //! For a message's headers and content, having no location also marks a template as optional: the table may lack the columns that it uses.
 //!
-//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text.
+//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text, and `need`
+//! fails if its key is missing. `column_template` reads a column's name as the template `${name}`.
 
 use super::condition::parse_conditions;
 use super::field::{Field, Fields};
@@ -280,7 +281,8 @@ fn parse_route(
         (None, [_]) => 0,
         _ => find_sink_index(fields.need("sink")?, sinks)?,
     };
-    // If the sink is invalid, `config validate` has already recorded its error, and continues with a dummy route.
+    // A declared sink is a name and its settings, which are `None` if they are invalid. `config validate` has then already recorded
+    // the sink's error, and continues with a dummy route.
     let Some((sink_name, Some(sink_config))) = sinks.get(sink) else {
         return Ok(RouteConfig::dropping(matches));
     };

@@ -36,6 +36,7 @@ impl Shape {
         };
         let roles = Role::ALL.map(source_of_role);
 
+        // This is the index of the column `created_at`, if the table has a timestamp column of that name.
         let created_at = super::created::created_at_column(&columns);
         // This is the timestamp column, usually `created_at`, whose value is copied into an event's receipt to distinguish
         // rows with the same ID.

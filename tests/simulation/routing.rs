@@ -41,6 +41,7 @@ impl Routing {
     /// Returns the name of the broker's sink. A rename turns `kafka` into `rabbitmq`, and `rabbitmq` into `renamed`. Parked events then
     /// refer either to a sink name that no longer exists, or to one that now belongs to the other broker.
     pub fn sink_name(self, broker: Broker) -> &'static str {
+        // `SINK_NAMES` is `kafka`, `rabbitmq` and `renamed`. Kafka has the index 0, and RabbitMQ 1.
         let index = broker as usize;
         if self.are_sinks_renamed { SINK_NAMES[index + 1] } else { SINK_NAMES[index] }
     }

@@ -2,6 +2,18 @@
 //! a relay from starting, and that would often come to light only during an outage.
 //!
 //! Each check has a timeout. One that fails or times out becomes a warning, and the others still run.
+//!
+//! | Module | What it checks |
+//! |---|---|
+//! | `role` | The monitoring privileges, connection limits, password expiry and timeouts of the relay's database role |
+//! | `outage` | That `wal_budget` and `on_slot_lost`, the settings for a long outage, can take effect |
+//! | `clock` | That the server's clock agrees with the relay's |
+//! | `partition_key` | That no status column is part of a partition key, where marking a row could move it and send it twice |
+//! | `local_time` | That `timestamp` columns hold UTC, as the relay assumes |
+//! | `cleaning` | That retention can delete old rows, and that a table with daily partitions has one for tomorrow |
+//! | `default_partition` | Whether rows in the default partition prevent the creation of tomorrow's partition |
+//!
+//! The other modules are named after their subject, or are explained where they are called.
 
 mod role;
 mod wal;

@@ -181,8 +181,8 @@ pub struct RelayStatus {
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
-    /// What the publication leaves out, if it does not cover every outbox table. The relay then stops confirming the positions
-    /// that the stream reaches without events, because that could skip events which the stream has missed.
+    /// What the publication leaves out, if it does not cover every outbox table. A relay normally also confirms WAL in which the stream
+    /// has found no events. While this is set, it does not, because that WAL may have events that the publication has left out.
     pub publication_gap: Option<PublicationGap>,
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]

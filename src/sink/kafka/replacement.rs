@@ -251,7 +251,8 @@ impl Replacer<'_> {
     /// the failure has an error `code`, and has repeated or needs an operator, the sink is reported as blocked until its next
     /// acknowledgement.
     fn record_unexplained_failure(&mut self, code: Option<Code>) -> Duration {
-        // This is the total of acknowledged events, whose growth shows that the sink has worked in between.
+        // `acked` is the total of acknowledged events. If it has grown since the previous failure, the sink has worked in between, so the
+        // count of earlier failures starts again at 0. `Until::Acked` likewise ends the block once the total grows.
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {

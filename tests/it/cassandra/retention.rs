@@ -4,7 +4,8 @@
 //! after the relay has read past its offset. A *sweep* reads a period again to find such rows, and the setting `sweeps` says
 //! how long afterwards. By default, the last sweep takes place after an hour, so it never runs during a test.
 //!
-//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
+//! `OutboxRow::new(number, key)` builds a row of the topic `orders`, whose payload is the event number, and `fixture.insert(number, key)`
+//! inserts one. `OutboxRow::aged(number, key, seconds)` builds a row whose offset is that far in the past.
 //! `$k` in CQL expands to the test's keyspace.
 //! `Fixture::new` runs `init` for the default group, whereas `Fixture::without_group` creates only the tables.
 //!
@@ -94,6 +95,7 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     let last = fixture.insert(1, 0).await;
     let settings = fixture.settings_with_source_option("sweeps", "1h");
     consume(&fixture, &settings, "billing", &last).await;
+    // This row is late, because the relay has already read past its offset.
     fixture.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
     assert_fails_with(&settings, "drop", &["1 undelivered late row"]);
     // This row is a day old, and so precedes the time from which the group began to read. No scheduled sweep ever covers it.
@@ -120,7 +122,8 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
         (vec![1, 2, 3], vec![1])
     );
 
-    // An intact relay delivers them, oldest first, and then they can be deleted.
+    // `clean` has stored a request to sweep for the missed rows. A relay without the sabotage follows it, and delivers them, oldest
+    // first. Then they can be deleted.
     let mut relay = Relay::streaming(&settings).await;
     fixture.assert_delivered(&[1, 3, 2]);
     relay.terminate().await;

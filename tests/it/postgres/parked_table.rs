@@ -6,6 +6,11 @@
 //!
 //! The *epoch* is a counter in `pgoutbox.relay` that each takeover raises, and that each write checks. A place is displayed as
 //! `<commit LSN>:<index>`, such as `0/7:3`. The error codes of the rejections are arbitrary.
+//!
+//! - `operator` tests the queries behind `pgoutbox parked`.
+//! - `rerouting` tests that events move to other queues after a change of routes.
+//! - `statistics` tests that the queries stay cheap whatever the planner's statistics say.
+//! - `values` tests that an event is loaded with exactly the values that it was stored with.
 
 mod operator;
 mod rerouting;
@@ -219,6 +224,7 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
     events[2].refusal = Some(rejection_with_code("29"));
     fixture.park(&events).await;
 
+    // Each queue reports the place of its first event, and its length.
     let queues = parked::queues(&fixture.session, SLOT).await.unwrap();
     let shown: Vec<_> = queues.iter().map(|queue| (queue.first, queue.events)).collect();
     assert_eq!(shown, [(place_at(7, 3), 4), (place_at(8, 2), 1)]);
@@ -316,6 +322,7 @@ async fn check_reports_a_missing_privilege_or_table_and_init_restores_it(server:
         let output = Relay::command(&settings, "check", &[]);
         String::from_utf8(output.stdout).unwrap() + &String::from_utf8(output.stderr).unwrap()
     };
+    // The relay's role is named after the database.
     let name = database.name();
     database.sql().run(&format!("REVOKE DELETE ON pgoutbox.parked FROM {name}")).await;
     let output = check();

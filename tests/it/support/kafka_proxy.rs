@@ -2,6 +2,7 @@
 //! like a faulty one, or like a Kafka-compatible service such as Redpanda.
 //!
 //! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of the requests.
+//! The proxy answers SASL logins itself. The submodule `wire` parses, builds and edits the protocol's messages.
 
 mod wire;
 

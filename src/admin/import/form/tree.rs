@@ -80,6 +80,7 @@ impl DocumentVisitor<'_> {
             }
             // Any other map may be a container's environment, and may also have connectors further down.
             TreeContent::Map(entries) => {
+                // An entry counts as a variable if its name is in upper case, or is a property of Debezium Server.
                 let is_variable = |name: &str| {
                     name.starts_with("debezium.") || !name.contains(char::is_lowercase)
                 };

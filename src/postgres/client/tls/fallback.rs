@@ -52,8 +52,9 @@ impl Fallback {
     /// unless a second attempt without TLS has failed for a more specific reason than a rejection.
     pub fn failure_to_report(self, second: Failure) -> Failure {
         debug!(first = %self.first, %second, "both attempts failed");
-        // A rejection may only mean that the server insists on TLS. Any other SQLSTATE, or a network error (transient and without a code),
-        // says more. A permanent failure without a code comes from the client itself, as when it refuses to send a cleartext password.
+        // These failures of the second attempt say little: a rejection, which may only mean that the server insists on TLS, and a
+        // permanent failure without a code, which is the client's own refusal, for example to send a cleartext password.
+        // Any other SQLSTATE is more specific, and so is a network error, which is transient and has no code.
         let is_second_more_specific = match second.error_code() {
             Some(_) => !is_rejection(&second),
             None => second.class() == FailureClass::Transient,

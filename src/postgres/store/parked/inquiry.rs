@@ -3,6 +3,7 @@
 //!
 //! The column `fate` has an event's state. It is `parked` or `halted` while the event waits, and `dead` or `skipped` once it
 //! has been set aside. `unit_hash` identifies the event's queue, which is that of its sink, table and ordering key.
+//! `commit_lsn` and `ordinal` are its place. Characters that the database cannot encode are stored escaped, which `unescape_string` undoes.
 
 use super::stored::unescape_string;
 use super::write::queue_hash_sql;
@@ -16,7 +17,7 @@ const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 /// Selects the result of [`undelivered_before`], where `$2` is the time and `$3` the transaction ID.
 ///
 /// - `class` is the kind of the event's last failure, or NULL if the event only waits behind another.
-/// - Transaction IDs wrap around, so `xid` precedes `$3` if their distance modulo 2^32 (`& 4294967295`) is below 2^31.
+/// - The arithmetic tests `xid <= $3 - 1` for transaction IDs that wrap around: the difference modulo 2^32 (`& 4294967295`) is below 2^31.
 ///
 /// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in place of the commit time,
 /// and an event from a restored dump has the transaction ID of another server.
@@ -34,8 +35,9 @@ pub async fn blocking_event(
 ) -> Result<Option<(String, Option<String>)>, Failure> {
     let position = place.commit_lsn.to_string();
     let ordinal = i64::from(place.ordinal);
-    // The event (`own`) also waits for the events of its key that have no route. They are in a queue without a sink.
-    // `queue_hash_sql` computes that queue's `unit_hash`, from the NULL sink and the key in `unrouted`, and the table's name in `own`.
+    // `own` is the event at `place`, and `head` is an earlier event that it waits for. That event is either in the same queue, or in
+    // the queue for the events of the same key that have no route, and so no sink. `unrouted` is a copy of `own` with a NULL sink.
+    // `queue_hash_sql` computes the second queue's `unit_hash` from the sink and key of `unrouted`, and the table's name in `own`.
     let sql = format!(
         "SELECT head.id, head.reason FROM pgoutbox.parked AS own
          CROSS JOIN LATERAL (SELECT NULL::text AS sink, own.key, own.commit_lsn, own.ordinal) AS unrouted

@@ -31,8 +31,8 @@ pub struct QueueId {
 pub(super) enum KeyState {
     /// The key waits for its own backoff to end, or for its group to choose it for a retry.
     Waiting,
-    /// The key is retried without a backoff. For example, an operator has asked for that, its previous page was delivered, or
-    /// an earlier event of the key that had no route is no longer in its way.
+    /// The key is to be retried at once, without a backoff. That happens if an operator has asked for a retry, or if the key's previous
+    /// page was delivered. It also happens if the key was waiting behind an earlier event without a route, and that event is gone.
     Due,
     /// A page of its stored events is being read.
     Loading(RetryId),

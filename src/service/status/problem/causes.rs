@@ -4,6 +4,9 @@
 //! Each function that returns an `Option<Problem>` returns `None` if its problem is absent. An *obstacle* is a destination
 //! that rejects events for one reason. It is *catching up* once it accepts events again and its backlog is being
 //! delivered. A gap has a `fix` only if it needs an operator.
+//!
+//! The monitor's report is a [`SlotReport`]. Its `lag.failure` says why the latest sample has failed, and `lag.looked_at` is the time of
+//! the last successful one. `Problem::new` takes a kind, a severity, a cause and an effect.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::{Critical, Info, Warning};
@@ -255,7 +258,7 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
         (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
     Some(Problem {
         since: parked.obstacles.first()?.since,
-        // The main obstacle is the largest of those with the error code that affects the most events.
+        // `main_obstacle` finds the error code that affects the most events, and returns the largest obstacle with that code.
         fix: parked.main_obstacle()?.remediation() + &list_hint.unwrap_or_default(),
         ..Problem::new(Kind::Parked, Warning, parked.summary()?, EFFECT_KEYS_WAIT)
     })
@@ -381,6 +384,7 @@ fn database_problems(monitor: &SlotReport) -> Vec<Problem> {
         let effect = "the current shards keep delivering";
         problems.push(Problem::from_advice(Kind::Resharding, Warning, advice, effect));
     }
+    // A row is *unaccounted* if it counts as processed, but the audit has found no receipt for it.
     if let Some(advice) = receipts.and_then(ReceiptStatus::unaccounted_rows_advice) {
         let effect = "these rows may not have been delivered; retention keeps them";
         problems.push(Problem::from_advice(Kind::UnaccountedRows, Critical, advice, effect));

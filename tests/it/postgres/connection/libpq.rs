@@ -19,7 +19,8 @@
 //!
 //! That directory has the CRLs `empty.crl`, `expired.crl` and `revoked.crl`, of which the last revokes every certificate. Each
 //! CRL is also in a folder of the same name, for `sslcrldir`. `client.pem` is the certificate of the role `certified`, and its
-//! key is in `client.key`, `client.der` and `encrypted.key`. By default, clients connect to `localhost` with the right password.
+//! key is in `client.key`, `client.der` and `encrypted.key`, whose passphrase is `hush`. `server.pem` and `server.key` belong to the
+//! server. By default, clients connect to `localhost` with the right password, and `""` adds no connection parameters to that.
 
 mod files;
 mod fixture;
@@ -89,6 +90,7 @@ async fn server_certificates_are_verified_as_in_psql() {
     fixture.expect_psql_and_relay(&[], VERIFY_FULL, Refused, Encrypted).await;
     fixture.expect_verdict(&format!("{VERIFY_FULL}&host=127.0.0.1"), Refused).await;
     fixture.expect_verdict(&format!("{VERIFY_FULL}&sslcrl=$/revoked.crl"), Refused).await;
+    // A new set of files has another CA, which has not issued the server's certificate.
     let other_ca_files = TlsFiles::new();
     fixture.expect_verdict(&other_ca_files.expand_home(VERIFY_FULL), Refused).await;
     fixture
@@ -240,13 +242,18 @@ async fn the_documented_differences_from_psql_exist() {
     // This key file is world-readable.
     let readable = "user=certified&sslcert=$/client.pem&sslkey=$/readable.pem";
     for (parameters, psql_verdict, relay_verdict) in [
+        // psql ignores a missing file, and a CRL without a CA file, whereas the relay fails.
         ("sslmode=require&sslrootcert=$/missing", Encrypted, Refused),
         ("sslcert=$/missing&sslkey=$/missing", Encrypted, Refused),
         (&format!("{VERIFY_FULL}&sslcrl=$/missing"), Encrypted, Refused),
         ("sslmode=require&sslcrl=$/revoked.crl", Encrypted, Refused),
+        // After a wrong password, only psql tries again without TLS.
         ("user=twofold&password=wrong", Plain, Refused),
+        // After falling back from TLS, the relay refuses to send a cleartext password.
         ("user=exposed", Plain, Refused),
+        // In psql, `ssl=true` weakens the mode to `require`. The relay still verifies the host name, which does not match.
         (&format!("{VERIFY_FULL}&host=127.0.0.1&ssl=true"), Encrypted, Refused),
+        // Only the relay accepts a CA file that has the server's certificate, but no root.
         ("sslmode=verify-full&sslrootcert=$/server.pem", Refused, Encrypted),
         (readable, Refused, Encrypted),
     ] {

@@ -23,8 +23,8 @@ async fn a_relay_that_confirms_early_loses_events() {
     relay.kill();
     kafka.signal(broker_index, "CONT");
 
-    // Start a correct relay, and write one more event. By the time that event arrives, the relay has read everything that the slot
-    // still had, so the events that are missing then count as lost.
+    // Start a correct relay, and write one more event, with the key `last`. By the time that event arrives, the relay has read everything
+    // that the slot still had, so the events that are missing then count as lost.
     let _relay = Relay::streaming(&fixture.settings).await;
     fixture.database.insert("order", "last", /* event number */ 1).await;
     let mut reader = Reader::new(&fixture.topics);
@@ -41,7 +41,7 @@ async fn a_relay_that_skips_a_retry_loses_events() {
     let fixture = Fixture::new(&kafka_brokers(), "skip").await;
     fixture.topics.create("order", /* partitions */ 3, /* replicas */ 1, &[]).await;
     let _relay = fixture.start_sabotaged_relay("skip_resend").await;
-    // Deliver one event first, so that the relay is already using the topic when its size limit is lowered.
+    // Deliver one event (number 1 of the aggregate `first`), so that the relay is already using the topic when its size limit is lowered.
     fixture.database.insert("order", "first", 1).await;
     Reader::new(&fixture.topics).read_count(1);
     // `big: 500` adds a transaction with 500 rows per aggregate. Each event fits the new limit, but the broker rejects a batch of
