@@ -2,6 +2,14 @@
 //!
 //! Data goes to standard output, and everything else to standard error. The exit code is 0 for success or a requested stop,
 //! 1 for a failure, 2 for an invalid configuration or command line, and 141 if standard output is a broken pipe.
+//!
+//! Most submodules implement the command of the same name. The others support the commands:
+//!
+//! - `log` sets up logging, `screen` prints a command's output, and `prompt` asks questions at the terminal.
+//! - `admin_url` warns if the administrator's URL leads to another server than the configured one.
+//! - `endpoint` reaches a running relay over HTTP, and `identity` checks that it is the relay that the configuration describes.
+//! - `direct` generates a configuration from command-line options and from what the database contains.
+//! - `manual` generates the man pages and shell completions.
 
 mod log;
 mod screen;

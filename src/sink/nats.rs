@@ -41,6 +41,7 @@ pub(super) async fn start(
     let connector = NatsConnector {
         config: config.clone(),
         client_name: format!("pgoutbox:{}", context.relay),
+        // Each route's subject template becomes a NATS wildcard, such as `orders.>`.
         subject_filters: targets.into_iter().filter_map(check::subject_filter).collect(),
         // A probe is a start that only tests the settings, as for `pgoutbox check`, and must create no stream.
         is_dry_run: context.is_probe,

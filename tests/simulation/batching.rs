@@ -2,7 +2,7 @@
 //!
 //! `replay` takes settings and actions. `Insert` takes a key, a topic and a kind, and `Wait` takes milliseconds.
 //! `RunSource` lets the core read, `RunSink` acknowledges what is in flight, and `Run` does both. `ExpectInFlight` asserts how many
-//! unacknowledged messages a sink has.
+//! unacknowledged messages a sink has. `Stop` asks the relay to shut down.
 //!
 //! All simulated commit times are near zero, and an event that is read over 250 ms after its commit counts as a backlog.
 //! An initial `Wait(1000)` therefore turns all events into a backlog, whereas they are *live* without it.

@@ -4,6 +4,8 @@
 //! The slot is acquired first. Only then does the session take over the stored state by raising its *epoch*, the number that
 //! fences off earlier sessions. With a temporary slot or the oldest state format (`V0`), there is no state to take over, and
 //! the session cannot park events.
+//!
+//! `report` is the result of the preflight. Its `view` has the stored state and the catalog as the preflight read them, if there is a state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,10 +49,11 @@ impl Postgres {
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
 
-        // `setback` is the last session whose failure was not transient. If it failed at a row that the server cannot send, and the slot is
-        // still before that row, this session would fail there too. Starting is then worthwhile only if the new failure would make the
-        // relay replace its slot. `pgoutbox recover` permits that for failures before the LSN `replace_before` in the stored state
-        // (`report.view`).
+        // Do not start a session that is certain to fail. `setback` is the last session whose failure was not transient. If it failed at a
+        // row that the server cannot send, and the slot is still before that row, this session would fail there too.
+        //
+        // There is one exception. `pgoutbox recover` can allow the relay to replace its slot after a failure before the LSN
+        // `replace_before`. The session must then run into the failure again, to trigger that replacement.
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_retry_futile(report.slot.as_ref())
@@ -66,6 +69,7 @@ impl Postgres {
             Some(slot) => StateFormat::read(&session, slot).await?,
             None => StateFormat::default(),
         };
+        // After a failed session, the stream continues where that session left off, if that is safe. With `None`, it starts at the slot's position.
         let resume = self
             .failed_session
             .as_ref()
@@ -130,6 +134,7 @@ impl Postgres {
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             check_interval: config.monitor.interval,
             format,
+            // This is the WAL budget: the slot lag above which waiting events are parked.
             budget: SlotBudget::new(config, report.view.as_ref().map(|it| &it.stored)),
             drain,
         };
@@ -141,6 +146,7 @@ impl Postgres {
             Ok(started) => started,
             Err(failure) if failure.error_code() == Some(SLOT_ACTIVE) => {
                 let slot = config.source.slot.as_deref().unwrap_or_default();
+                // `observe_holder` returns the state to show: `Standby` if the slot's holder is a live instance of this relay, or else `Blocked`.
                 let holder = slot::describe(&session, slot).await?.and_then(|slot| slot.holder);
                 return Ok(Opened::Standby(self.standby.observe_holder(
                     &config.name,
@@ -174,9 +180,10 @@ impl Postgres {
             )
             .await?;
         }
+        // `wal.start` is the position that the reader has requested, which can be ahead of the slot's when a failed session is resumed.
         let confirmed = Position::from(confirmed).max(wal.start);
 
-        // `uncompared` has the tables that the session leaves out, because they could not be compared with their parked events.
+        // `uncompared` has the tables that the session leaves out, because it could not find out which of their rows are already parked.
         let has_state = config.source.slot.is_some() && format != StateFormat::V0;
         let (owned_state, uncompared, session_start) = if has_state {
             let (takeover, overlap) =
@@ -197,6 +204,7 @@ impl Postgres {
             }
         }
 
+        // `owner` writes the stored state. Its `holder` has this session's epoch, which lets other writers detect a takeover.
         let epoch_holder = owned_state.as_ref().map(|(owner, ..)| owner.holder.clone());
         // `storage` tells the core whether it can park events, and `store` is the worker that runs its jobs.
         let (storage, store, resender) = match &owned_state {
@@ -218,6 +226,7 @@ impl Postgres {
         if let Some(epoch_holder) = epoch_holder
             && let Some(marker) = RowMarker::new(&self.settings, config, epoch_holder)
         {
+            // `processed` wakes the task whenever more rows may have become processed.
             wal.spawn_background_task(|processed| marker.run(processed));
         }
         let source = PostgresSource::Wal(wal, uncompared);

@@ -175,6 +175,7 @@ impl Stream {
         self.next_chunk_size().is_none()
     }
 
+    /// Sends a standby status update with the position `confirmed`. `want_reply` asks the server to answer with a keepalive at once.
     pub fn send_status(&mut self, confirmed: Lsn, want_reply: bool) -> Result<(), Failure> {
         let mut out = BytesMut::with_capacity(64);
         put_status_update(&mut out, confirmed, SystemTime::now(), want_reply);

@@ -131,8 +131,8 @@ impl Dispatch {
         self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
 
-    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. The Kafka sink retires topics that
-    /// have been idle for long, and uses this to keep those to which unconfirmed events may still be redelivered.
+    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. The Kafka sink forgets a topic that has been idle for
+    /// long. It does not count the last `age` as idle time, because the events of that period would be sent again if the session ended.
     pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_unconfirmed_age(age);

@@ -6,7 +6,8 @@
 //!
 //! `OutboxRow::new(number, key)` has payload version 1, the topic `orders`, the key `k<key>` and the partition `key % 4`.
 //! `fixture.insert(number, key)` inserts such a row. `assert_delivered` takes the numbers of all events delivered so far, in
-//! order.
+//! order. `wait_committed` waits until the group's offsets have passed a row. `assert_fails_with` runs a `pgoutbox` command, which must fail
+//! and print the given texts.
 
 use serde_json::json;
 
@@ -93,7 +94,7 @@ async fn a_malformed_row_is_parked_and_becomes_a_dead_letter_at_the_attempt_limi
     fixture.wait_committed("billing", &last).await;
     assert_eq!(deduplicated_numbers(fixture.reader.read_to_end()), [2]);
 
-    // Each retry uses up one attempt.
+    // Each `parked retry` uses up one of the three attempts. The command's exit code and output do not matter.
     let event = wait_while_progressing("a dead letter", async || {
         let event = list_parked(&settings, &[]).remove(0);
         if event["fate"] == "dead" {

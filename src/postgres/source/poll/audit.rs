@@ -72,9 +72,9 @@ impl Poller {
             if state.pin_of(table.oid).is_some() {
                 return None;
             }
-            // Match the unprocessed rows whose `xid` is NULL or lies in the future. The last term leaves a row to a later search until
-            // its `xmin` precedes the oldest running transaction. A backfill advances the progress horizon only that far, so the row
-            // would stay unprocessed and cause one backfill after another.
+            // Match the unprocessed rows whose `xid` is NULL or lies in the future. `past_horizon_sql` selects the rows whose `xmin` is
+            // not older than the oldest running transaction, and those are left to a later search. A backfill cannot advance the progress
+            // horizon beyond that transaction, so such a row would stay unprocessed and cause one backfill after another.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
                 current.snapshot.xmax,
@@ -116,7 +116,8 @@ impl Poller {
                 Err(failure) => return Err(failure),
             };
 
-            // After a restart or failover, the server may have reused transaction IDs, which invalidates the measurement.
+            // Fail if the server has restarted or failed over since this session took over the state. It may then have reused
+            // transaction IDs, which invalidates the measurement.
             self.feed.ledger.owner.holder.server_run.verify(session).await?;
             if baseline.is_some() && baseline != progress.baseline {
                 self.feed.ledger.record(move |state| {
@@ -136,7 +137,8 @@ impl Poller {
     ) -> Result<Vec<u32>, Failure> {
         let state = &self.feed.ledger.state;
         let probed = self.catalog.tables.values().filter_map(|table| {
-            // A table with a `mark` is polled by its status column. A pin with `Repair::Poll` needs no backfill.
+            // A table with a `mark` is polled by its status column. A pin's `repair` says how the table's missed rows will be read.
+            // With `Repair::Poll`, ordinary polling reads them.
             let entry = state.entry(table.oid).filter(|entry| entry.mark.is_none())?;
             let awaits_backfill = entry.pin.as_ref().is_some_and(|pin| pin.repair != Repair::Poll);
             if awaits_backfill {

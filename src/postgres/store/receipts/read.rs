@@ -4,7 +4,8 @@
 //! by table and by the time of their write, which usually follows the creation of their outbox rows closely.
 //!
 //! A batch's `outcomes` are the distinct results of its events, which the code calls *dispositions*. `details` has the rest of each
-//! receipt in packed form, with times relative to `settled_from`.
+//! receipt in packed form, with times relative to `settled_from`. `oldest_created` and `newest_created` bound the creation times of the
+//! batch's events, and are NULL if those are unknown. `time_literal(None)` is also NULL.
 //!
 //! A table is *retired* if it was dropped or removed from the relay. The state lists it until its receipts have expired.
 
@@ -194,10 +195,13 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
     // A table without an entry of its own is a partition or child that is read through its parent. Its receipts are stored under
     // another of the relay's tables, so those cannot be ruled out.
     let is_read_through_parent = || state.entry(table.oid).is_none();
-    // The receipts of a detached partition's earlier rows are stored under its former parent, so they count for it.
-    // Callers also use this function for parked events, and pass OID 0 for them. The parent's parked events must not count, because
-    // they can no longer read their oversized values from the detached rows, which retention must therefore keep.
+    // If `table` is a detached partition, the receipts of its earlier rows are stored under its former parent, and must be accepted.
+    //
+    // Callers also ask whether a parked event belongs to `table`, and then pass OID 0. A parked event of the former parent is not
+    // accepted. Such an event stores no oversized values, but reads them from its row through the parent, which no longer has that
+    // row. So the event cannot stand in for the row, and retention must keep the row.
     let is_former_parent = || oid != 0 && state.was_partition_of(table, oid, name);
+    // A matching name is not enough if the OID is that of a retired table, whose name `table` has merely reused.
     let has_own_name =
         || name == table.name.to_string() && !state.registry.retired.contains_key(&oid);
     let is_ruled_out = || is_retired_or_message(oid, name, state) || is_other_table();

@@ -17,6 +17,8 @@
 //! repeated failure of a key does not lower its destination's limit, and the failure of a single destination does not
 //! lower the sink's. But if a probe succeeds, its event was valid, and had probably hit the receiver's rate limit. The next
 //! few such failures are then *counted*: they do lower the limit.
+//!
+//! The sabotage `FixedConcurrency` lets one destination use all slots, however its requests end.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -149,6 +151,7 @@ impl RequestSlots {
 
     /// Queues a delivery until it gets a slot.
     pub(super) fn push(&mut self, id: DeliveryId, destination: &Destination, is_probe: bool) {
+        // At most `turns.len() + in_flight.len()` destinations are busy, so all others are idle.
         if self.destinations.len()
             >= MAX_IDLE_DESTINATIONS + self.turns.len() + self.in_flight.len()
         {
@@ -359,8 +362,8 @@ impl RequestSlots {
             return;
         }
 
-        // A timeout is no sign of overload if the destination has answered a much newer request, because then only this
-        // key hangs. After a timeout of 10 s, for example, that request must have started within the last 5 s.
+        // A timeout is no sign of overload if the destination has answered a much newer request, because then only this key hangs.
+        // A request counts as much newer if it started in the second half of the time that this one was waiting.
         let has_later_success = slots.last_success_at.is_some_and(|at| at > now - elapsed / 2);
         if failure.kind() == FailureKind::TimedOut && has_later_success {
             return;

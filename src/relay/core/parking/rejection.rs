@@ -106,8 +106,9 @@ impl Parker {
             &cause,
             failure_origin.counted_attempts(),
         );
-        // `cause.age` gives the key a backoff of its own, which grows with the time since the first failure. It is set only
-        // if this event, or the last one that was attempted for its key, has failed. The circuit breakers remember the latter.
+        // Setting `cause.age` gives the key a backoff of its own, which grows with the time since the first failure. A key deserves
+        // that only if it has failed itself: either this event was sent and rejected, or the key's last attempted event was, which
+        // the circuit breakers remember.
         let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
         let breakers = &cx.pipeline.dispatch.sink_mut(unsettled.event.sink).breakers;
         let has_key_failed = was_attempted || breakers.has_key_failed(&unsettled.event);
@@ -158,7 +159,8 @@ impl Parker {
             convert::to_held_event(cx, unsettled, number, Some(rejection), state),
             cause,
         );
-        // Several rejections in a row block the destination. This one counts only if no event in flight could still succeed.
+        // Several rejections in a row block the destination. This rejection is not counted while other events are in flight to that
+        // destination, because they may yet show that it works.
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_in_flight_to(&destination)
         {
             self.queues.count_rejection(queue, destination);
@@ -182,6 +184,7 @@ impl Parker {
         // The next store job that deletes delivered rows also records the new dead letters. For its key, the event is done.
         self.new_dead_letters.push((letter.place, rejection));
         self.queues.on_settled(letter.origin, letter.place);
+        // Make the parker look for retries to start, because this change may allow one.
         self.may_retry = true;
     }
 
@@ -220,7 +223,7 @@ impl Parker {
         if let Some(cause) =
             schema_wait::request_refresh(cx, &event, held.waiting_since, held.rejection.as_ref())
         {
-            // The wait does not count as an attempt, but `rejection_record` counts at least one, so the count is reset.
+            // The event must wait for the refresh, which is no attempt. `rejection_record` counts one even for 0, so the count is reset.
             // `letter` is cleared because an unroutable event cannot be sent to a dead-letter destination either.
             let rejection = convert::rejection_record(held.rejection.as_ref(), &cause, 0);
             let rejection = Some(Refusal { attempts: 0, letter: None, ..rejection });
@@ -266,8 +269,8 @@ impl Parker {
         place: Place,
         earlier: Option<&Refusal>,
     ) {
-        // The event needs a schema refresh that began after it was read. That time is not stored, so the later of its first
-        // failure and the start of this session (`opened_at`) stands in for it.
+        // A schema's rejection is final only after a refresh that began after the relay read the event. The time of that read is not
+        // stored, so use a time that cannot be earlier: the later of the event's first failure and this session's start (`opened_at`).
         let failed_at = earlier.and_then(|record| {
             cx.now.instant.checked_sub(convert::time_since(cx, record.first_failed_at))
         });

@@ -110,7 +110,8 @@ async fn insert_expired_in_shard(fixture: &Fixture, index: u16) {
     fixture.database.sql().run(&insert).await;
 }
 
-/// Waits until the stored progress of shard `index` of 2, a snapshot in the column `polled`, covers that shard's row.
+/// Waits until the row of shard `index` of 2 counts as processed. The shard stores its progress as a snapshot in the JSON of the column
+/// `polled`. That snapshot must see the row's transaction, whose ID the fixture's outbox records in the column `xid`.
 async fn wait_shard_processed(fixture: &Fixture, index: u16) {
     let query = format!(
         "SELECT 1 FROM outbox, pgoutbox.relay

@@ -128,6 +128,7 @@ async fn amqps_works_with_a_private_ca_and_a_client_certificate(version: RabbitV
     config.tls = TlsFiles {
         ca_file: Some(certificates.ca_certificate()),
         identity: Some((certificate, key)),
+        // No server certificate is exempt from the usual verification.
         pinned: None,
     };
     let mut driver =
