@@ -2,6 +2,10 @@
 //!
 //! The relay puts spans into a bounded [`SpanQueue`], and a separate thread sends them, so a slow collector never
 //! delays events.
+//!
+//! - `exporter` runs that thread, and `client` is the HTTP client with which it reaches the collector.
+//! - `convert` turns the relay's record of a delivery into an OpenTelemetry span.
+//! - `sampler` decides which traces get spans.
 
 #[cfg(feature = "otel")]
 mod client;

@@ -1,7 +1,8 @@
 //! Implements the replication protocol, and inspects slots, publications and standby servers.
 //!
-//! `slot`, `publication`, `walsender` and `standbys` query the catalogs through ordinary SQL sessions. `quote` and `rows`
-//! build SQL fragments, and `pgoutput` decodes the streamed messages.
+//! `slot`, `publication`, `walsender` and `standbys` query the catalogs through ordinary SQL sessions. `quote` quotes names
+//! and literals for SQL, and `rows` has SQL for the code that scans or changes rows of the application's tables. `pgoutput` decodes
+//! the streamed messages, and `fuzz` has the fuzz targets.
 //!
 //! The private modules form the WAL reader's replication client, which exists because no released PostgreSQL crate
 //! supports CopyBoth. The client uses blocking I/O on a dedicated thread, for two reasons:
@@ -10,8 +11,11 @@
 //! - The client *paces* its reads: it pauses briefly so that one read gets many messages. Tokio's timer is too coarse for these pauses.
 //!
 //! ```text
-//!  socket (TCP, unix; pacing) ─▶ TLS ─▶ connection (startup, SCRAM, queries) ─▶ stream (CopyBoth)
+//!  socket (TCP, unix; pacing) ─▶ encrypted (TLS) ─▶ connection (startup, SCRAM, queries) ─▶ stream (CopyBoth)
 //! ```
+//!
+//! `protocol` parses each of the server's messages into a [`Frame`]. [`Identity`] is the result of `IDENTIFY_SYSTEM`, and a
+//! [`FillOutcome`] says whether a read has received data, timed out, or found the window full.
 
 pub mod quote;
 pub mod rows;

@@ -89,9 +89,9 @@ pub struct Relay<B> {
     started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
     /// Why the last attempt to start a sink failed.
     sink_failure: Option<Failure>,
-    /// Whether the relay that this one replaces had exceeded its WAL budget. A relay whose only broker is unreachable normally
-    /// delays its start until that budget is exceeded, and then starts without the broker in order to park events. If this is
-    /// set, it does not wait for the budget a second time.
+    /// Whether the relay that this one replaces was under *pressure*: it had exceeded its WAL budget, the slot lag above which waiting
+    /// events are parked. A relay whose only broker is unreachable normally delays its start until that budget is exceeded, and then
+    /// starts without the broker in order to park events. If this is set, it does not wait for the budget a second time.
     resumes_pressure: bool,
     /// Whether this relay has run a session, or replaces another relay after a reload. From then on, a failure that needs
     /// an operator halts the relay instead of ending the process.

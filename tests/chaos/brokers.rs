@@ -1,7 +1,7 @@
 //! Creates the topic, queue, webhook or stream that receives a chaos walk's events, and reads it independently of the
 //! relay. Relays reach it through a proxy, so that the walk can inject network faults.
 //!
-//! A *walk* is one seeded run of random actions.
+//! A *walk* is one seeded run of random actions. It is synchronous code, so it calls `wait` to block on a future, with a timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -145,6 +145,7 @@ impl Destination {
     }
 
     fn create_nats_stream(name: String) -> Self {
+        // This line is added to the server's configuration file. `streams` is a client for its JetStream API.
         let server = NatsServer::start("max_payload: 8MB");
         let (proxy, streams) =
             RUNTIME.block_on(async { (Proxy::start(server.port).await, server.streams().await) });

@@ -130,6 +130,7 @@ impl<'a> Deployment<'a> {
             |destination: &Destination| ensure_no_events("missing", &compare(destination).missing);
         let mut result = wait_until("every committed event", 60, || is_complete(destination));
         // The test's consumer can stall after a broker outage, so an event is lost only if a new consumer does not find it either.
+        // `new_consumer` is the function that starts one, if the destination can be read again.
         if let (Err(error), Some(reread)) = (&result, &destination.new_consumer) {
             print_progress(&format!("{error}; reading the topic again with a new consumer"));
             let (deliveries, consumer) = reread()?;
@@ -176,6 +177,7 @@ fn ensure_no_events(what: &str, events: &[u64]) -> Result {
 /// Builds the relays' configuration, with lower thresholds for the default alerts that the phases expect.
 /// If the binary rejects an alert rule, this records a failure and leaves the rule out.
 fn config(binary: &Path, cluster: &Patroni, destination: &Destination) -> Result<Value> {
+    // Each rule is named after its metric. It fires once its condition has held `for` that long, and resolves after `clear_after`.
     let rules = [
         json!({"relay_active": {"for": "3s", "clear_after": "1s"}}),
         json!({"seconds_since_delivery": {"above": "15s", "clear": "1s", "clear_after": "1s"}}),

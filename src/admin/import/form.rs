@@ -3,6 +3,12 @@
 //! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them. Forms nest: a Compose
 //! file can hold a script, which holds JSON. Each reader passes the texts that it finds back to
 //! [`FileContents::read_embedded`]. Nothing is executed, and no other file is opened.
+//!
+//! - `properties` parses Java properties, and `flat` finds a connector or worker in such a list of names and values.
+//! - `json` reads JSON, `tree` searches YAML and JSON documents, and `resource` recognizes the Kubernetes resources in them.
+//! - `shell` splits a shell script into words, which `script` then searches.
+//! - `ksql` reads ksqlDB statements.
+//! - `prose` reads Markdown files, and the `.http` files of REST clients.
 
 mod properties;
 mod flat;

@@ -7,6 +7,7 @@
 //! - A *listing* finds all buckets, and gives an *inventory* of the minutes with rows. It costs a read per existing bucket.
 //!
 //! Either can be far cheaper, so over a long period the listing runs in the background while probing continues.
+//! The *stride* is the number of minutes that one step probes. Minutes are counted from the Unix epoch.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -111,6 +112,7 @@ impl Skipper {
             });
         let first_with_rows = minutes_with_rows.min();
         self.stride = if first_with_rows.is_some() { 0 } else { self.stride.saturating_mul(2) };
+        // The probes have succeeded, so reset the splitter's count of consecutive timeouts.
         self.splitter = ReadSplitter::default();
         Ok(first_with_rows.unwrap_or(end))
     }

@@ -42,8 +42,8 @@ pub struct Pipeline {
     /// A separate memory budget for held events. An event shares its read buffer with many others, so a held one is copied
     /// out while this budget has room, and the buffer can then be freed.
     pub(super) held_window: Window,
-    /// After a backfill, the stream can deliver the same events again, and the core normally omits them. It does not for
-    /// these keys: the stream has sent an older event of theirs, so the newer ones must follow it again.
+    /// The keys whose duplicates must be sent. After a backfill, the stream can deliver the same events again, and the core normally omits
+    /// them. But once it has sent an older event of a key from the stream, it repeats the newer ones too, so that the key ends on its newest.
     pub(super) repeated_keys: RepeatedKeys,
     window: Window,
 }

@@ -8,7 +8,8 @@
 //! Constants such as `TENANT` are the indexes of those values, and `standard_shape` is the row's shape.
 //!
 //! `router` builds a router from YAML, which becomes line 2 onward of `pgoutbox.yaml`. `expect_routed` and `expect_poison`
-//! route a row that must be deliverable or poison, respectively, and return the result.
+//! route a row that must be deliverable or poison, respectively, and return the result. `rabbitmq_router` takes the settings of a
+//! single route to a RabbitMQ sink, and `transaction` returns a fixed sample commit.
 
 use super::*;
 
@@ -32,7 +33,8 @@ routes:
     let Routed::Deliver(routed) = route(Some("2026-11-30 09:05:00.00025+00")) else { panic!() };
     assert_eq!(routed.destination.name(), "order.PUBLIC.OUTBOX");
     assert_eq!(as_utf8(routed.key.as_ref()), Some("O-7"));
-    // There is no `eventType` header, because this shape has no column for the event type.
+    // There is no `eventType` header, because this shape has no column for the event type. The numbers are the time above in
+    // milliseconds and in microseconds since 1970.
     let expected = [
         ("id", Some("e1")),
         ("written", Some("1796029500000")),

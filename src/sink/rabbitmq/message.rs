@@ -263,6 +263,7 @@ mod tests {
 
     #[test]
     fn the_body_limit_is_the_configured_one_or_else_the_default_of_the_server_version() {
+        // This returns the limit on the body in MiB, given the server's greeting and the setting `max_message_size`, if any.
         let limit_mib = |greeting: Option<&Greeting>, configured| {
             // The frame size is RabbitMQ's default, and does not affect the limit on the body.
             MessageLimits::new(131_072, greeting, configured).max_body_bytes / MIB

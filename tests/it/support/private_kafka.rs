@@ -1,6 +1,7 @@
 //! Runs a Kafka cluster for one test at a time, which may stop or kill its brokers and configure their authentication.
 //!
 //! Methods take a broker's index, from 0. Kafka's node ID is the index plus one. Broker 0 is also the KRaft controller.
+//! Tests can reuse clusters through a *pool*. A borrowed cluster, [`Lent`], returns to the pool when it is dropped, unless its test has failed.
 
 use std::fs;
 use std::path::{Path, PathBuf};

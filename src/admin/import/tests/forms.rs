@@ -5,6 +5,7 @@
 //!
 //! - `connector_json(more)` formats these options and `more` as a JSON object, with one option per line.
 //! - `format_base_options_with(more, separator, line)` formats each option with the closure `line`, and joins the results.
+//! - `import_text(text, NO_FILE)` imports a text that has no file name, and `import_error` returns the message of an import that must fail.
 
 use super::*;
 
@@ -167,6 +168,7 @@ fn one_of_several_connectors_must_be_chosen() {
          1 `s` (JdbcSinkConnector), 2 `a` (outbox), 3 `b` (outbox)"
     );
 
+    // This runs the import with `--connector <name>`.
     let chosen = |name| {
         let input = Input { text: &text, file: None };
         super::super::debezium(&ImportRequest {
@@ -180,7 +182,7 @@ fn one_of_several_connectors_must_be_chosen() {
     assert_contains(&chosen("c").unwrap_err().to_string(), "no connector `c`");
 
     // The JSON list around `b` is never closed, which leaves `a` as the only outbox connector. The error is on the last line,
-    // 23, because the sink takes 1 line, and `a` and `b` take 11 each.
+    // 23, because the sink takes 1 line, and `a` and `b` take 11 each: the nine base options, and their own two.
     let imported =
         import_text(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), NO_FILE).unwrap();
     assert_contains(&imported.summary.to_string(), "`a` was imported");

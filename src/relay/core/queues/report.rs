@@ -90,11 +90,11 @@ impl Queues {
         let unlisted_obstacles = obstacles.len().saturating_sub(MAX_LISTED);
         obstacles.truncate(MAX_LISTED);
 
-        // A store that accepts no events matters only while a key is blocked.
+        // `is_empty` means that no key or destination is blocked. A store that accepts no events is then not worth reporting.
         let write_failure = if self.is_empty() { None } else { self.write_failure() };
         ParkedStatus {
             events: self.store.parked_events,
-            // Dead letters take room in the store, but are not waiting for delivery.
+            // The status calls the stored dead letters `settled`. They take room in the store, but are not waiting for delivery.
             settled: self.store.dead_events,
             bytes: self.store.bytes,
             keys,
@@ -192,7 +192,8 @@ impl Queues {
             .collect();
         halting.sort_unstable_by_key(|event| event.number);
 
-        // An event is not held while it is being retried. The relay stays halted meanwhile, so its group's cause is listed.
+        // A halting event is missing from the held events while it is being retried, but the relay must stay halted meanwhile. If that
+        // leaves the list empty, list the example event from the cause of each such retry's group instead.
         if halting.is_empty() {
             let retried = self
                 .probes()
@@ -367,8 +368,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    // `ParkedKey::after_outage` builds queues in which one key has parked events, and its destination has recovered.
     use crate::primitives::timestamp::Timestamp;
+    // `ParkedKey::after_outage` builds queues in which one key has parked events, and its destination has recovered.
+    // `held_event` builds an event with the given sequence number.
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
     use crate::relay::parked::{ParkedTotals, Refusal};
 
@@ -452,6 +454,7 @@ mod tests {
                 attempts: 1,
                 first_failed_at: failed_at,
                 last_failed_at: failed_at,
+                // The event is not waiting for a dead-letter destination.
                 letter: None,
             });
             queues.held.entry(queue).or_default().insert(event);
@@ -481,6 +484,7 @@ mod tests {
         queues.store.set_usage(dead_events, bytes);
         // There are no groups, so the callbacks for a sink's name and reachability are never called.
         let status = queues.report(|_| String::new(), |_| true, now);
+        // The dead letters take 9 of the store's 10 places for events.
         let used_fraction = status.fill_ratio();
         assert_eq!((status.events, status.settled, used_fraction), (0, 9, Some(0.9)));
     }

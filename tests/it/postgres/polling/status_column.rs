@@ -50,6 +50,7 @@ async fn rows_are_marked_once_they_are_delivered(server: Server) {
     Relay::init(&settings, &database.admin_url());
 
     let mut reader = Reader::new(&topics);
+    // Each relay is killed as soon as one more record has arrived. The insert after the kill ensures that the next relay has work.
     for _ in 0..small_unless_soak(5, 20) {
         let mut relay = Relay::start(&settings);
         for _ in 0..rand::rng().random_range(0..20) {
@@ -82,7 +83,8 @@ async fn a_table_without_a_status_or_transaction_id_column_is_refused(server: Se
     database.insert("order", "a", 1).await;
     let topics = Topics::new(&kafka_brokers(), "nomark");
     let settings = Settings::new(&database, &topics).with("source.postgres.mode", "table");
-    // `pgoutbox run` must exit with code 1. The commands in its fix are an SQL statement and then `init`.
+    // `from_run` runs `pgoutbox run` without further arguments, and captures the error with which it refuses to start. The exit code
+    // must be 1. The commands in the error's fix are an SQL statement and then `init`.
     let refusal = Refusal::from_run(&settings, &[]).await;
     let refusal = refusal.assert_error(1, &["public.outbox", "cannot be polled"]);
     let fix = code_spans(&refusal.fix);

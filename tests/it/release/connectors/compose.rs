@@ -35,7 +35,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     let program = queues_command.next().unwrap();
     run_to_end(Command::new(program).args(queues_command).env("no_proxy", "*"));
 
-    // The health check fails while no relay is running.
+    // The health check fails while no relay is running. `Relay::start_in_shell` can run any command line, and not only a relay.
     let check =
         array_strings(&relay_service["healthcheck"]["test"]).skip_while(|&word| word == "CMD");
     let check = substitutions.command_line(relay_service, check);
@@ -51,6 +51,7 @@ async fn the_relay_becomes_healthy_and_delivers_to_both_brokers() {
     );
     let start = async || {
         let mut relay = Relay::start_in_shell(&run);
+        // Tell the test's handle on which port to ask the relay for its state.
         relay.use_http_port_of(&http_settings);
         relay.wait_state("streaming").await;
         relay
