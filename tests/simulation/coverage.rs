@@ -46,7 +46,8 @@ situations! {
     Parked, ParkedUnroutable, HaltedCopy, DeadLetterStored,
     // A rejected event was dropped by policy, or a parked one was delivered.
     Discarded, DeliveredFromStore,
-    // A store job failed, had an unknown outcome, could not park one of its events, or was fenced.
+    // A store job failed, had an unknown outcome, or was fenced. With `MissingRow`, it could not park an oversized event,
+    // because the outbox row from which it copies the payload was gone.
     FailedJob, UncertainWrite, MissingRow, Fenced,
     // An operator skipped or retried an event.
     Skipped, Retried,

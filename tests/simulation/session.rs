@@ -208,6 +208,7 @@ impl<'a, 'h> Session<'a, 'h> {
             // A write makes a message in flight reach the broker, which stores or rejects it. Its acknowledgement is a separate action.
             Action::Write(broker, nth) => self.with_client(broker, |it| it.write(nth))?,
             Action::Ack(broker, nth) => self.with_client(broker, |it| it.ack(nth))?,
+            // The broker receives every message in flight, but the core hears only of one acknowledgement.
             Action::AckOnly(broker, nth) => {
                 self.with_client(broker, |client| {
                     // Index 0 selects the oldest message that is not written yet.
@@ -222,6 +223,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::FailBatch(nth, error) => {
                 self.with_client(Broker::Kafka, |it| it.fail_batch(nth, error))?;
             }
+            // Later Kafka records get timestamps this far in the past, which can make the broker forget their producer.
             Action::Backdate(minutes) => {
                 self.change_conditions(|it| it.record_age_minutes = minutes);
             }
@@ -371,6 +373,8 @@ impl<'a, 'h> Session<'a, 'h> {
             self.schema.refresh(self.world.now.instant);
         }
         self.change_conditions(|conditions| {
+            // Keep the conditions that describe the setup rather than a fault: how Kafka is modeled and configured, whether its client has a
+            // deliberate bug (`sends_withdrawn_messages`), and whether RabbitMQ's client stands in for the HTTP sink (`is_webhook`).
             *conditions = Conditions {
                 accepts_poison: true,
                 has_kafka_batches: conditions.has_kafka_batches,
@@ -610,6 +614,7 @@ impl<'a, 'h> Session<'a, 'h> {
         Ok(())
     }
 
+    /// Runs the oldest pending store job, if any. `execution` says whether it succeeds, fails, succeeds in part or loses its answer.
     fn execute_store_job(&mut self, execution: Execution) -> Checked {
         if self.store_worker.jobs.is_empty() {
             return Ok(());

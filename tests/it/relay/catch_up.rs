@@ -255,6 +255,7 @@ async fn a_resend_waits_for_the_events_that_an_outage_has_parked() {
     fixture.database.wait_confirmed(fixture.database.wal_end().await).await;
     park_events(&mut fixture, 30).await;
 
+    // With `--strict`, the command fails unless it sends every event. It must wait for the keys with parked events, not leave them out.
     let mut resend = Relay::start_command(&fixture.settings, "resend", &["--all", "--strict"]);
     // The resend stores its reason for waiting in `pgoutbox.relay`. The cast searches all columns of a row.
     let waiting_job =

@@ -34,6 +34,7 @@ pub(super) fn read_if_recognized(
     }
     // This label names the `KafkaConnect` resource, and thus the worker, that runs the connector.
     let cluster = tree.text_at("metadata.labels.strimzi.io/cluster").map(str::to_owned);
+    // `assumptions` lists the importer's guesses for its summary. The settings above follow from the resource, so there are none.
     contents.connectors.push(Candidate { options, cluster, assumptions: Vec::new() });
     Ok(true)
 }

@@ -417,6 +417,9 @@ impl RowsToMark {
 }
 
 /// Marks up to `max_rows` unmarked rows that meet the SQL `condition` and are not locked. Returns how many it marked.
+///
+/// This is for rows that need no delivery, because the stored state already counts them as processed or leaves them out.
+/// They do not pass through the ledger, and their order does not matter.
 pub(super) async fn mark_where(
     session: &SqlSession,
     holder: &EpochHolder,

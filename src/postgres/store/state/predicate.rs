@@ -75,8 +75,9 @@ impl State {
         conditions.reduce(|all, next| format!("({all} OR {next})"))
     }
 
-    /// Whether [`State::reset_rows_sql`] is incomplete, because the leftovers are not recorded for the table's current columns.
-    /// Until they are, no row with the `unsent` status may be marked or deleted.
+    /// Whether [`State::reset_rows_sql`] is incomplete, because the leftovers have no usable record. A record can identify its rows by
+    /// the order column or the creation time, and no longer applies if the table has lost that column.
+    /// Until they are recorded, no row with the `unsent` status may be marked or deleted.
     pub fn lacks_leftovers(&self, table: &Table) -> bool {
         let Some(entry) = self.entry(table.oid).filter(|it| it.mark.is_none()) else {
             return false;

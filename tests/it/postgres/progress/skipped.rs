@@ -42,6 +42,8 @@ async fn init_reports_what_an_adopted_slot_lacks(fixture: Fixture) -> ScenarioRe
     expect_first_deliveries(&fixture.start_relay().await, &[1, 2, 3]).await
 }
 
+/// Existing rows are skipped if the SQL script of `init --print` sets up the relay, or if a relay without stored state adopts a slot.
+/// In both cases, `run` must warn of those rows and print a command that sends them.
 async fn run_reports_what_a_script_or_an_adoption_skips(fixture: Fixture) -> ScenarioResult {
     fixture.insert_event(1).await;
     let script = tempfile::NamedTempFile::new().unwrap();
