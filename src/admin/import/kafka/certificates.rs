@@ -61,7 +61,7 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
             set_path("ssl.key.location", &store.value, no_conversion);
         }
         (Some(store), Some("PKCS12")) => {
-            set_path("ssl.keystore.location", &store.value, no_conversion)
+            set_path("ssl.keystore.location", &store.value, no_conversion);
         }
         (Some(store), _) => {
             set_path(
