@@ -1,4 +1,4 @@
-//! Tests that a Kafka connection or replica that silently stops responding causes neither a loss nor a redelivery.
+//! Tests that a Kafka connection or replica that silently stops responding causes neither a loss nor a needless redelivery.
 //!
 //! Each test borrows a Kafka cluster from a pool, for its exclusive use. A `Workload` writes random events of the given aggregate `types`,
 //! and its *history* lists those that it has committed. `wait_for_more_records` waits for 200 further records, and updates the count.
@@ -12,6 +12,11 @@ use crate::support::{
 
 on_postgres!(a_silently_dropped_connection_is_replaced);
 on_postgres!(a_hanging_replica_causes_no_loss_or_redelivery);
+on_postgres!(a_hanging_replica_repeats_pipelined_events_only_if_they_lack_an_offset);
+
+/// Values of the sink's `producer_expiry`. The sink allows a partition several batches in flight only if the expiry is long.
+const EXPIRY_WITH_PIPELINING: &str = "1d";
+const EXPIRY_WITHOUT_PIPELINING: &str = "60s";
 
 /// The proxy acts like a firewall that drops an idle connection without notifying either end.
 async fn a_silently_dropped_connection_is_replaced(server: Server) {
@@ -41,11 +46,36 @@ async fn a_silently_dropped_connection_is_replaced(server: Server) {
     proxy.freeze_existing();
     database.insert("order", "1", 2).await;
     assert_eq!(reader.read_count(2).len(), 2);
-    assert_no_redeliveries(&relay).await;
+    assert_eq!(count_redeliveries(&relay).await, 0.0);
 }
 
 /// While an in-sync replica hangs, the leader acknowledges nothing. The relay must wait without replacing its producer.
 async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
+    let outcome = deliver_while_a_replica_hangs(server, EXPIRY_WITHOUT_PIPELINING).await;
+    assert_eq!(outcome.redeliveries, 0.0, "{:?}", outcome.producer_replacements);
+}
+
+/// A batch can time out just before the leader removes the replica, while the batch behind it succeeds. librdkafka then reports the first
+/// without an offset. That proves no delivery, so the relay must replace its producer and send again. No other reason is acceptable.
+async fn a_hanging_replica_repeats_pipelined_events_only_if_they_lack_an_offset(server: Server) {
+    let outcome = deliver_while_a_replica_hangs(server, EXPIRY_WITH_PIPELINING).await;
+    for log_line in &outcome.producer_replacements {
+        assert!(log_line.contains("NoOffset"), "{log_line}");
+    }
+    if outcome.producer_replacements.is_empty() {
+        assert_eq!(outcome.redeliveries, 0.0);
+    }
+}
+
+/// How the relay has reacted to a hanging replica.
+struct HangOutcome {
+    redeliveries: f64,
+    /// The log line of each replacement, which gives its reason.
+    producer_replacements: Vec<String>,
+}
+
+/// Suspends a follower under load, and asserts that every event is delivered in order.
+async fn deliver_while_a_replica_hangs(server: Server, producer_expiry: &str) -> HangOutcome {
     let kafka = PrivateKafka::two_brokers_from_pool().await;
     let database = Database::create(server, "hangs").await;
     database.create_outbox().await;
@@ -55,8 +85,9 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     topics.create_led_by_first("order").await;
     // The relay sets `request.timeout.ms` to a seventh of the socket timeout, here 500 ms. The leader needs longer than that to remove
     // the hanging replica from the in-sync replicas, so librdkafka must retry its requests.
-    let settings =
-        Settings::new(&database, &topics).with_kafka_property("socket.timeout.ms", "3500");
+    let settings = Settings::new(&database, &topics)
+        .with_kafka_property("socket.timeout.ms", "3500")
+        .with("sinks.events.kafka.producer_expiry", producer_expiry);
     Relay::init(&settings, &database.admin_url());
     let relay = Relay::streaming(&settings).await;
 
@@ -74,14 +105,18 @@ async fn a_hanging_replica_causes_no_loss_or_redelivery(server: Server) {
     let history = load.stop().await;
     judge_topics(&history, read_all_committed(&history, &mut Reader::new(&topics)), &topics)
         .assert_clean();
-    assert_no_redeliveries(&relay).await;
+
+    let redeliveries = count_redeliveries(&relay).await;
+    let log = relay.log();
+    let replacements = log.lines().filter(|line| line.contains("replacing the producer"));
+    HangOutcome { redeliveries, producer_replacements: replacements.map(str::to_owned).collect() }
 }
 
-/// Asserts that the relay has passed no event to librdkafka twice, as it would after replacing a producer. Such a redelivery can
+/// Counts the events that the relay has passed to librdkafka again, as it does after replacing a producer. Such a redelivery can
 /// cause a duplicate, whereas Kafka deduplicates librdkafka's own retries. The metric calls redelivered events "resent".
-async fn assert_no_redeliveries(relay: &Relay) {
+async fn count_redeliveries(relay: &Relay) -> f64 {
     let resent = wait_until("the relay's figures", async || {
         relay.metric("pgoutbox_events_resent_total", /* labels */ &[]).await
     });
-    assert_eq!(resent.await, 0.0);
+    resent.await
 }
