@@ -45,11 +45,14 @@ const PERSISTENT_DELIVERY_MODE: u8 = 2;
 pub(crate) struct RabbitReader {
     url: String,
     queues: Vec<QueueCursor>,
-    /// This is `None` while the reader is disconnected.
-    subscription: Option<Subscription>,
+    /// Consumes the classic and quorum queues, and publishes the end markers. It is `None` while disconnected.
+    queue_subscription: Option<Subscription>,
+    /// Consumes the streams. They have their own connection, because it is replaced whenever it is idle. Replacing a live
+    /// consumer of a queue would change the order: the new one gets later messages before the old one's are requeued.
+    stream_subscription: Option<Subscription>,
     inbox: Arc<Inbox>,
     messages: Vec<Message>,
-    /// When the reader last connected or received a message.
+    /// When the reader last subscribed to the streams or received a message.
     last_activity: Instant,
 }
 
@@ -62,19 +65,35 @@ struct QueueCursor {
     last_marker_id: Option<String>,
 }
 
-/// An open connection, and its channel that consumes all the queues.
+impl QueueCursor {
+    fn is_stream(&self) -> bool {
+        self.next_stream_offset.is_some()
+    }
+}
+
+/// An open connection, and the channel of its consumers.
 struct Subscription {
     channel: Channel,
     connection: Connection,
+    /// Whether a consumer was canceled or has lost its connection.
+    has_consumer_ended: Arc<AtomicBool>,
 }
 
-/// The buffer through which lapin's thread passes deliveries to the reader.
-#[derive(Default)]
-struct Inbox {
-    messages: Mutex<Vec<Message>>,
-    /// Whether a consumer was canceled or has lost its connection.
-    has_consumer_ended: AtomicBool,
+impl Subscription {
+    fn has_ended(&self) -> bool {
+        // A consumer is not always notified when its connection closes.
+        self.has_consumer_ended.load(Ordering::SeqCst) || !self.connection.status().connected()
+    }
+
+    async fn close(self) {
+        // The timeout is short, because an unavailable broker does not respond, and has lost the connection anyway.
+        let close = self.connection.close(REPLY_SUCCESS, "the test is over".into());
+        let _closed = timeout(CONNECT_TIMEOUT / 5, close).await;
+    }
 }
+
+/// The buffer through which lapin's threads pass deliveries to the reader.
+type Inbox = Mutex<Vec<Message>>;
 
 impl RabbitReader {
     /// Starts consuming `queues`, which must exist.
@@ -87,7 +106,8 @@ impl RabbitReader {
         let mut this = Self {
             url: rabbit.admin_url(),
             queues: queues.iter().map(cursor).collect(),
-            subscription: None,
+            queue_subscription: None,
+            stream_subscription: None,
             inbox: Arc::default(),
             messages: Vec::new(),
             last_activity: Instant::now(),
@@ -148,7 +168,7 @@ impl RabbitReader {
         for cursor in
             self.queues.iter().filter(|cursor| cursor.last_marker_id.as_deref() != Some(marker_id))
         {
-            let channel = &self.subscription.as_ref()?.channel;
+            let channel = &self.queue_subscription.as_ref()?.channel;
             if let Some(next_offset) = cursor.next_stream_offset {
                 let end_offset = stream_length(channel, &cursor.queue).await?;
                 if next_offset != end_offset {
@@ -174,15 +194,11 @@ impl RabbitReader {
 
     /// Closes the connection, so that another reader receives all later messages. A reader that is merely dropped may
     /// consume a few more.
-    pub(crate) async fn close(mut self) {
-        self.disconnect().await;
-    }
-
-    async fn disconnect(&mut self) {
-        if let Some(subscription) = self.subscription.take() {
-            // The timeout is short, because an unavailable broker does not respond, and has lost the connection anyway.
-            let close = subscription.connection.close(REPLY_SUCCESS, "the test is over".into());
-            let _closed = timeout(CONNECT_TIMEOUT / 5, close).await;
+    pub(crate) async fn close(self) {
+        for subscription in
+            [self.queue_subscription, self.stream_subscription].into_iter().flatten()
+        {
+            subscription.close().await;
         }
     }
 
@@ -190,31 +206,34 @@ impl RabbitReader {
     async fn poll(&mut self) {
         self.drain_inbox();
 
-        // A consumer is not always notified when its connection closes.
-        let is_connected = self
-            .subscription
-            .as_ref()
-            .is_some_and(|subscription| subscription.connection.status().connected());
-        let reads_a_stream = self.queues.iter().any(|cursor| cursor.next_stream_offset.is_some());
-        let is_silent = self.last_activity.elapsed() > STREAM_IDLE_TIMEOUT && reads_a_stream;
-        if is_silent {
-            eprintln!("reader: reads anew, after {} messages", self.messages.len());
+        if let Some(ended) = self.queue_subscription.take_if(|it| it.has_ended()) {
+            ended.close().await;
+        }
+        let is_idle = self.last_activity.elapsed() > STREAM_IDLE_TIMEOUT;
+        if let Some(ended) = self.stream_subscription.take_if(|it| is_idle || it.has_ended()) {
+            eprintln!(
+                "reader: resubscribing to the streams after {} messages",
+                self.messages.len()
+            );
+            ended.close().await;
         }
 
-        let must_reconnect =
-            self.inbox.has_consumer_ended.load(Ordering::SeqCst) || !is_connected || is_silent;
-        if must_reconnect && let Err(error) = self.connect().await {
+        if let Err(error) = self.connect().await {
             // The next poll retries, and the caller's wait times out if the broker stays unavailable.
             eprintln!("reader: {error}");
         }
     }
 
     fn drain_inbox(&mut self) {
-        for message in self.inbox.messages.lock().unwrap().drain(..) {
+        for message in self.inbox.lock().unwrap().drain(..) {
             self.last_activity = Instant::now();
             let cursor =
                 self.queues.iter_mut().find(|cursor| cursor.queue == message.queue).unwrap();
             if let Some(offset) = message.offset {
+                // A replaced consumer and its successor can both deliver an offset, which the stream has only once.
+                if cursor.next_stream_offset.is_some_and(|next| offset < next) {
+                    continue;
+                }
                 cursor.next_stream_offset = Some(offset + 1);
             }
             if message.is_end_marker() {
@@ -225,25 +244,34 @@ impl RabbitReader {
         }
     }
 
-    /// Replaces the connection with a new one. Messages that arrive during a failed attempt stay in the inbox, because they
+    /// Opens the subscriptions that are missing. Messages that arrive during a failed attempt stay in the inbox, because they
     /// have been acknowledged.
     async fn connect(&mut self) -> Result<(), String> {
-        self.disconnect().await;
-        self.drain_inbox();
-        self.inbox.has_consumer_ended.store(false, Ordering::SeqCst);
-        let subscription =
-            timeout(CONNECT_TIMEOUT, self.consume()).await.map_err(|_| "no answer".to_owned())?;
-        self.subscription = Some(subscription.map_err(|error| error.to_string())?);
-        self.last_activity = Instant::now();
+        let (streams, queues): (Vec<_>, Vec<_>) = self.queues.iter().partition(|it| it.is_stream());
+        if self.queue_subscription.is_none() {
+            self.queue_subscription = Some(self.consume_with_timeout(&queues).await?);
+        }
+        if self.stream_subscription.is_none() && !streams.is_empty() {
+            self.stream_subscription = Some(self.consume_with_timeout(&streams).await?);
+            self.last_activity = Instant::now();
+        }
         Ok(())
     }
 
-    async fn consume(&self) -> lapin::Result<Subscription> {
+    async fn consume_with_timeout(&self, queues: &[&QueueCursor]) -> Result<Subscription, String> {
+        let subscription = timeout(CONNECT_TIMEOUT, self.consume(queues))
+            .await
+            .map_err(|_| "no answer".to_owned())?;
+        subscription.map_err(|error| error.to_string())
+    }
+
+    async fn consume(&self, queues: &[&QueueCursor]) -> lapin::Result<Subscription> {
+        let has_consumer_ended = Arc::new(AtomicBool::new(false));
         let connection = Connection::connect(&self.url, ConnectionProperties::default()).await?;
         let channel = connection.create_channel().await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
-        for cursor in &self.queues {
+        for cursor in queues {
             let mut arguments = FieldTable::default();
             if let Some(next) = cursor.next_stream_offset {
                 arguments.insert("x-stream-offset".into(), AMQPValue::LongLongInt(next));
@@ -255,9 +283,13 @@ impl RabbitReader {
                 .basic_consume(queue.into(), consumer_tag.into(), options, arguments)
                 .await?;
             let inbox = Arc::clone(&self.inbox);
-            consumer.set_delegate(Collector { queue: queue.to_owned(), inbox });
+            consumer.set_delegate(Collector {
+                queue: queue.to_owned(),
+                inbox,
+                has_consumer_ended: Arc::clone(&has_consumer_ended),
+            });
         }
-        Ok(Subscription { channel, connection })
+        Ok(Subscription { channel, connection, has_consumer_ended })
     }
 }
 
@@ -292,6 +324,7 @@ async fn publish_end_marker(
 struct Collector {
     queue: String,
     inbox: Arc<Inbox>,
+    has_consumer_ended: Arc<AtomicBool>,
 }
 
 impl ConsumerDelegate for Collector {
@@ -300,11 +333,11 @@ impl ConsumerDelegate for Collector {
         delivery: DeliveryResult,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let Ok(Some(delivery)) = delivery else {
-            self.inbox.has_consumer_ended.store(true, Ordering::SeqCst);
+            self.has_consumer_ended.store(true, Ordering::SeqCst);
             return Box::pin(std::future::ready(()));
         };
         let acker = delivery.acker.clone();
-        self.inbox.messages.lock().unwrap().push(Message::new(&self.queue, delivery));
+        self.inbox.lock().unwrap().push(Message::new(&self.queue, delivery));
         Box::pin(async move {
             // If this fails, the connection is lost and the broker redelivers the message.
             let _acknowledged = acker.ack(BasicAckOptions::default()).await;
