@@ -13,6 +13,7 @@
 //! event. `with_short_waits` makes the relay park held events after 1 s, and limits its backoff to 3 s.
 
 use rand::Rng;
+use std::collections::HashSet;
 
 use super::REJECT_ALL_EVENTS;
 use super::destinations::{wait_parked_at_least, wait_until_nothing_is_parked};
@@ -114,13 +115,27 @@ async fn a_second_relay_takes_over_what_is_parked(server: Server) {
     }
 
     relay.wait_status("nothing to be parked", |it| it["parked"]["events"] == 0).await;
-    // Records that were queued in the suspended relay's producer arrive late, as duplicates. Wait for enough further
-    // records that each key has a newer event after them: 600 are on average 15 for each of the workload's 40 keys.
-    let mut reader = Reader::new(&fixture.topics);
-    let seen = reader.read_to_end().len();
-    reader.read_count(seen + 600);
+    // Records that were queued in the suspended relay's producer arrive late, as duplicates. A key only ends on its newest
+    // event once the workload has written to it again.
+    wait_for_a_new_event_of_every_key(&fixture.topics);
     drop(relay);
     fixture.finish_and_check(load).await;
+}
+
+/// Waits until each key in `topics` has received an event that was not there before.
+fn wait_for_a_new_event_of_every_key(topics: &Topics) {
+    let mut reader = Reader::new(topics);
+    reader.read_to_end();
+    let earlier_records = reader.take();
+    let earlier_ids: HashSet<_> =
+        earlier_records.iter().map(|record| record.header("id")).collect();
+    reader.read_until("a new event of every key", |records| {
+        let new_events =
+            records.iter().filter(|record| !earlier_ids.contains(&record.header("id")));
+        let renewed_keys: HashSet<_> =
+            new_events.map(|record| (&record.topic, &record.key)).collect();
+        earlier_records.iter().all(|record| renewed_keys.contains(&(&record.topic, &record.key)))
+    });
 }
 
 async fn a_topic_is_given_a_partition_while_its_events_are_parked(server: Server) {
