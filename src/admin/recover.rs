@@ -1,6 +1,6 @@
 //! Implements `pgoutbox recover`, which requests the backfills that the relay does not start automatically.
 //!
-//! It changes only the stored state, in one transaction. A running or halted relay continues from there.
+//! It changes only the stored state and, on request, the schedule tables, in one transaction. A running or halted relay continues from there.
 //!
 //! A `RelayView` combines the stored state with the current tables and slot. It is *untrusted* if it was restored from a
 //! dump, because its snapshots and positions may belong to another server. A `Progress` describes a table's processed
@@ -20,11 +20,11 @@ use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
 use crate::postgres::store::{
-    RelayView, SkipNotice, SkippedRows, StateFormat, StateTransaction, UnprocessedRows,
-    tables_with_event,
+    PendingEvents, RelayView, SkipNotice, SkippedRows, StateFormat, StateTransaction,
+    UnprocessedRows, tables_with_event,
 };
 use crate::postgres::table::{Progress, Table};
-use crate::primitives::advice::RESEND;
+use crate::primitives::advice::{RECOVER, RESEND};
 use crate::primitives::failure::Failure;
 
 /// The reason that is stored with each table that this command pins.
@@ -43,7 +43,9 @@ pub struct RecoverOptions {
     pub tables: Vec<String>,
     /// Treats all existing rows as processed, and discards the slot.
     pub skip: bool,
-    /// Trusts state that appears to come from a dump.
+    /// Extends `skip` to the parked events, the scheduled events and an open resend.
+    pub discard_pending: bool,
+    /// Trusts state that appears to come from a dump, unless that would provably skip new events.
     pub accept: bool,
     /// The IDs of the events to exclude from the backfill.
     pub excluded_ids: Vec<String>,
@@ -60,6 +62,8 @@ pub struct RecoverPlan<'a> {
     pub unordered: Vec<TableName>,
     /// Describes the unprocessed rows that will count as processed without being sent.
     pub skipped: Option<SkipNotice>,
+    /// The parked events, scheduled events and open resend. It is `None` if there are none, or without `skip`.
+    pub pending: Option<PendingEvents>,
     pub slot_outcome: SlotOutcome,
     /// Whether the recovery sends rows that may have been delivered long ago.
     pub may_redeliver: bool,
@@ -125,6 +129,7 @@ pub async fn plan(
     }
     // This fails if a client other than the relay is using the slot.
     relay_walsender_pid(&view)?;
+    options.validate_accept(source, &view)?;
     options.validate(&session, &view).await?;
 
     let now = Progress::now(&session).await?;
@@ -166,6 +171,8 @@ pub async fn plan(
     let reason_suffix = "";
     let skipped = SkipNotice::count(&session, source, catalog, &skipped, reason_suffix).await;
 
+    let pending = if *skip { Some(PendingEvents::count(&session, source).await) } else { None };
+
     let slot_outcome = match (state.checkpoint.source, source.mode) {
         (Source::Slot, _) => SlotOutcome::Kept,
         (Source::Tables, SourceMode::Wal) => SlotOutcome::Created,
@@ -179,6 +186,7 @@ pub async fn plan(
         unprocessed,
         unordered,
         skipped,
+        pending: pending.filter(|it| !it.is_empty()),
         slot_outcome,
         may_redeliver,
     })
@@ -190,6 +198,8 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     let mut transaction = StateTransaction::begin(&session, slot).await?;
     let mut view = RelayView::require(&session, &config.source).await?;
     let walsender_pid = relay_walsender_pid(&view)?;
+    // A subscription may have replaced the state since the plan was made.
+    request.options.validate_accept(&config.source, &view)?;
     request.apply_to(config, &mut view);
     // A table whose receipt horizon was removed gets a new one, which starts now.
     view.state
@@ -218,6 +228,9 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
             .set_start_snapshot(request.new_progress.as_ref().map(|from| &from.snapshot))
             .await?;
     }
+    if request.options.discard_pending {
+        PendingEvents::discard(&session, &config.source, &holder).await?;
+    }
     transaction.commit(&view.state).await?;
 
     let Some(pid) = walsender_pid else { return Ok(RecoveryStart::NextConnection) };
@@ -228,6 +241,18 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
 impl RecoverOptions {
     fn selects(&self, table: &Table) -> bool {
         self.tables.is_empty() || self.tables.contains(&table.name.to_string())
+    }
+
+    /// Fails if `accept` would keep progress that covers this server's new events.
+    fn validate_accept(&self, source: &PostgresConfig, view: &RelayView) -> Result<(), Failure> {
+        if self.accept && view.stored.has_foreign_progress(&view.catalog, source) {
+            let message = "`--accept` would skip new events: the stored progress comes from a server \
+                           whose transaction IDs were ahead of this one's";
+            return Err(Failure::definite(message).fix(format!(
+                "omit `--accept`: `{RECOVER}` loses no row, but may repeat delivered ones"
+            )));
+        }
+        Ok(())
     }
 
     /// Fails if a named table is unknown, if `all` cannot backfill a table, or if `condition` is invalid SQL.

@@ -53,6 +53,10 @@ pub(super) struct RecoverArgs {
     /// Treat all existing rows as sent, and discard the slot's backlog
     #[arg(long)]
     skip: bool,
+    /// With `--skip`, also skip parked events, delete scheduled ones and end a resend, as for a staging copy
+    // clap waives `requires` if another option conflicts with `--skip`, so those conflicts are repeated here.
+    #[arg(long, requires = "skip", conflicts_with_all = ["from", "all", "condition", "tables"])]
+    discard_pending: bool,
     /// Keep the stored progress after a manual edit of `pgoutbox.relay`; never use it on a restored dump
     #[arg(long)]
     accept: bool,
@@ -96,8 +100,20 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
 
 impl RecoverArgs {
     fn options(&self) -> RecoverOptions {
-        let Self { url, from, all, condition, tables, skip, accept, without, .. } = self.clone();
-        RecoverOptions { url, from, all, condition, tables, skip, accept, excluded_ids: without }
+        let Self {
+            url, from, all, condition, tables, skip, discard_pending, accept, without, ..
+        } = self.clone();
+        RecoverOptions {
+            url,
+            from,
+            all,
+            condition,
+            tables,
+            skip,
+            discard_pending,
+            accept,
+            excluded_ids: without,
+        }
     }
 
     /// Returns a warning if the recovery skips undelivered events, or repeats delivered ones. A dry run needs none, because it
@@ -108,15 +124,25 @@ impl RecoverArgs {
         }
         // A relay's state is stored under the name of its slot.
         let relay = plan.slot;
+        let pending_clause = match &plan.pending {
+            Some(pending) if self.discard_pending => format!("; it will also discard {pending}"),
+            Some(pending) => {
+                format!("; however, it will send {pending} unless you add `--discard-pending`")
+            }
+            None => String::new(),
+        };
         // `skipped` describes the unprocessed rows that the recovery records as processed without sending them.
         if let Some(notice) = &plan.skipped {
-            return Some(format!("relay `{relay}` will not send {}", notice.message));
+            return Some(format!(
+                "relay `{relay}` will not send {}{pending_clause}",
+                notice.message
+            ));
         }
         if self.skip {
             // The plan has found no rows to skip, but it sees only the tables. `--skip` also discards the slot's backlog, which may
             // have logical messages and the events of deleted rows.
             return Some(format!(
-                "relay `{relay}` will discard every event that it has not delivered yet"
+                "relay `{relay}` will discard every event that it has not delivered yet{pending_clause}"
             ));
         }
         let has_rows_to_send = !plan.unprocessed.is_empty();
@@ -145,6 +171,14 @@ impl RecoverArgs {
         }
         lines.push(("send", unprocessed.to_string()));
         lines.extend(plan.skipped.as_ref().map(|notice| ("skip", notice.to_string())));
+        if let Some(pending) = &plan.pending {
+            if self.discard_pending {
+                lines.push(("discard", pending.to_string()));
+            } else {
+                let advice = "on a staging copy, repeat this command with `--discard-pending`";
+                lines.push(("keep", format!("{pending}, which the relay will send; {advice}")));
+            }
+        }
 
         let has_rows_to_send = !unprocessed.is_empty();
         if has_rows_to_send {

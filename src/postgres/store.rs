@@ -16,6 +16,7 @@
 //! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
 //! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether all rows committed before a given time are settled |
+//! | `pending` | Counting and discarding the events that wait outside the outbox tables |
 //! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |
 //! | `relays`, `inactive` | Queries about all relays of a database, and about those whose slots have no reader |
 //! | `shards`, `members` | The consistency of a set of shards, and its stored members |
@@ -41,6 +42,7 @@ mod unsent;
 mod skipped;
 mod committed;
 mod gaps;
+mod pending;
 mod decision;
 mod inactive;
 pub mod relays;
@@ -63,6 +65,7 @@ pub use format::StateFormat;
 pub use inactive::InactiveSlot;
 pub use own_transactions::OwnTransactions;
 pub use owner::StateOwner;
+pub use pending::PendingEvents;
 pub use skipped::{SkipNotice, SkippedRows};
 pub use stored::StoredState;
 pub use unsent::{UnprocessedRows, count_rows, publication_newer_than_slot, tables_with_event};

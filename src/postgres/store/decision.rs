@@ -4,10 +4,10 @@
 //! skip events (docs/internals/guarantees.md, 12 and 13).
 
 use super::state::Source;
-use super::{RelayView, StoredState, UnprocessedRows};
+use super::{PendingEvents, RelayView, StoredState, UnprocessedRows};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::{SqlSession, functions};
-use crate::primitives::advice::{INIT, RUN};
+use crate::primitives::advice::{INIT, RECOVER, RUN};
 use crate::primitives::failure::Failure;
 
 #[derive(Clone, Debug)]
@@ -54,11 +54,8 @@ pub async fn decide_start(
     Ok(match view.state.checkpoint.source {
         // The state was copied from another database, or edited by hand.
         _ if !view.stored.is_trusted => {
-            // Also count the rows that would remain if the operator accepted the stored progress.
-            let mut accepted = view.clone();
-            accepted.trust_stored_state(source);
-            let accepted = UnprocessedRows::count(session, source, Some(&accepted)).await?;
-            Decision::Stop(untrusted_state_failure(&view.stored, &unprocessed.await?, &accepted))
+            let unprocessed = unprocessed.await?;
+            Decision::Stop(untrusted_state_failure(session, source, view, &unprocessed).await?)
         }
         Source::Tables => Decision::RunFromTables,
         // A relay that is now configured to poll can continue without its slot.
@@ -71,33 +68,62 @@ pub async fn decide_start(
     })
 }
 
-/// Builds the failure for state that was copied or edited. The operator has two ways to continue: `pgoutbox recover` distrusts the stored
-/// progress and sends the rows in `unprocessed`, whereas `recover --accept` keeps that progress and sends the rows in `accepted`.
-fn untrusted_state_failure(
-    stored: &StoredState,
+/// Builds the failure for state that was copied or edited. Its fix is `pgoutbox recover`, which distrusts the stored progress and sends
+/// the rows in `unprocessed`. It also offers `--accept` and `--discard-pending` where they apply. `Err` means that a query failed.
+async fn untrusted_state_failure(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    view: &RelayView,
     unprocessed: &UnprocessedRows,
-    accepted: &UnprocessedRows,
-) -> Failure {
-    let name = &stored.row.slot;
-    let stored_system = &stored.row.system_identifier;
-    let current_system = &stored.server_identifier;
-    let (cause, harmless_cause) = match stored.has_new_system_identifier() {
-        true => (
-            format!("was created on system {stored_system}, but this is system {current_system}: a copy of the database or a different server"),
-            "the server was only upgraded with `pg_upgrade`",
-        ),
-        false => (
-            "has relay state that pgoutbox did not write here: a copy of the database or a manual edit".to_owned(),
-            "`pgoutbox.relay` was only edited",
-        ),
+) -> Result<Failure, Failure> {
+    let stored = &view.stored;
+    let cause = if stored.has_new_system_identifier() {
+        format!(
+            "was created on system {}, but this is system {}: a copy of the database or a different server",
+            stored.row.system_identifier, stored.server_identifier
+        )
+    } else {
+        "has relay state that pgoutbox did not write here: a copy of the database or a manual edit"
+            .to_owned()
     };
-    Failure::definite(format!("slot `{name}` {cause}; {unprocessed}")).fix(format!(
-        "connect to the original server; to continue on this one and send {}: {}; if {harmless_cause}, add `--accept` to keep the \
-         stored progress and send {}",
-        unprocessed.describe_count(),
-        unprocessed.fix(),
-        accepted.describe_count()
-    ))
+    let mut message = format!("slot `{}` {cause}; {unprocessed}", stored.row.slot);
+    let mut choices = vec![
+        "connect to the original server".to_owned(),
+        format!(
+            "to continue on this one and send {}: {}",
+            unprocessed.describe_count(),
+            unprocessed.fix()
+        ),
+    ];
+
+    if !stored.has_foreign_progress(&view.catalog, source) {
+        let mut accepted = view.clone();
+        accepted.trust_stored_state(source);
+        let remaining = UnprocessedRows::count(session, source, Some(&accepted)).await?;
+        // State in the current format stays trusted after `pg_upgrade`, so an upgrade can only explain an earlier release's state.
+        let has_earlier_format = stored.saved_state.is_none();
+        let harmless_cause = if has_earlier_format && stored.has_new_system_identifier() {
+            "the server was only upgraded with `pg_upgrade`"
+        } else {
+            "this is not a copy and `pgoutbox.relay` was only edited"
+        };
+        choices.push(format!(
+            "if {harmless_cause}, add `--accept` to keep the stored progress and send {}",
+            remaining.describe_count()
+        ));
+    }
+
+    let pending = PendingEvents::count(session, source).await;
+    if !pending.is_empty() {
+        message = format!("{message}; a recovery also sends {pending}");
+        // `--skip` applies to one shard at a time.
+        let shard_index = source.sharding.own_shard.label();
+        let shard_option = shard_index.map(|index| format!(" --shard {index}")).unwrap_or_default();
+        choices.push(format!(
+            "if this is a staging copy, send only new events: `{RECOVER} --skip --discard-pending{shard_option}`"
+        ));
+    }
+    Ok(Failure::definite(message).fix(choices.join("; ")))
 }
 
 /// Builds the failure for a slot that no longer exists. `timeline` is the server's current one.

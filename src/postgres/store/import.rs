@@ -57,7 +57,7 @@ pub struct RelayRow {
     /// The slot's `confirmed_flush_lsn`, or `None` if there is no slot.
     confirmed: Option<Lsn>,
     /// The snapshot of the query that read this row.
-    now: PgSnapshot,
+    pub(super) now: PgSnapshot,
 }
 
 /// The state of a polling relay in format 1. It identifies tables by their quoted SQL names.

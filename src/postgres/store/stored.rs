@@ -18,7 +18,7 @@ use super::state::{Repair, Source, State, TableEntry};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::schema::{TableState, table_state};
-use crate::postgres::table::{Catalog, precedes_rewrite};
+use crate::postgres::table::{Catalog, PgSnapshot, precedes_rewrite};
 use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.relay`";
@@ -38,7 +38,7 @@ SELECT first || jsonb_build_object(
        coalesce((first ->> 'home')::oid = relay.tableoid, true) AS is_home,
        (SELECT system_identifier::text FROM pg_control_system()) AS system,
        second ->> 'polled' AS checkpoint, second -> 'resend' AS registry, second -> 'epoch' AS writer,
-       $is_original$ IS TRUE AS is_original
+       state.xmin::text::bigint AS state_xmin, $is_original$ IS TRUE AS is_original
 FROM pgoutbox.relay
 LEFT JOIN pgoutbox.relay AS state ON state.slot = relay.slot || '/state',
 LATERAL to_jsonb(relay) AS first, LATERAL to_jsonb(state) AS second
@@ -77,6 +77,8 @@ pub struct StoredState {
     pub(super) saved_state: Option<State>,
     /// The ID of the transaction that wrote the state row, if there is one.
     pub(super) writer_xid: Option<i64>,
+    /// The `xmin` of the state row, if there is one. It differs from `writer_xid` if the row was copied or edited.
+    state_xmin: Option<u32>,
 }
 
 /// A relay's rows as JSON, which is parsed only after the format is known to be supported.
@@ -93,6 +95,7 @@ struct JoinedRows {
     registry: Option<Box<RawValue>>,
     /// The ID of the transaction that wrote the state row.
     writer: Option<i64>,
+    state_xmin: Option<u32>,
     /// The result of [`is_original_sql`].
     is_original: bool,
 }
@@ -219,6 +222,31 @@ impl StoredState {
     pub fn has_new_system_identifier(&self) -> bool {
         self.row.system_identifier != self.server_identifier
     }
+
+    /// Whether the stored progress provably comes from another server, and covers transaction IDs that this one assigns to new
+    /// events. Trusting it would skip those events. The result is `false` after `pg_upgrade`, which preserves transaction IDs.
+    pub fn has_foreign_progress(&self, catalog: &Catalog, config: &PostgresConfig) -> bool {
+        if self.is_trusted {
+            return false;
+        }
+        let state = self.state_assuming_trusted(catalog, Some(config));
+        progress_snapshots(&state).into_iter().any(|snapshot| self.is_foreign_snapshot(snapshot))
+    }
+
+    /// Whether this server cannot have taken `snapshot` before the state was written.
+    fn is_foreign_snapshot(&self, snapshot: &PgSnapshot) -> bool {
+        let now = &self.row.now;
+        if snapshot.xmax > now.xmax {
+            return true;
+        }
+
+        // The server may have caught up with the snapshot by now, but the state row's `xmin` still shows where it was when the row
+        // was copied. A manual edit can also have a lower ID than the relay's last write, if its transaction began first. It
+        // committed after that write, however, so the snapshot does not see it.
+        let Some((xmin, writer_xid)) = self.state_xmin.zip(self.writer_xid) else { return false };
+        let local_xid = now.widen_xid(xmin);
+        local_xid.cast_signed() < writer_xid && snapshot.sees(local_xid)
+    }
 }
 
 impl JoinedRows {
@@ -257,6 +285,24 @@ impl JoinedRows {
             server_identifier: self.system,
             saved_state,
             writer_xid: self.writer,
+            state_xmin: self.state_xmin,
         })
     }
+}
+
+/// Returns the snapshots that define the processed rows, now or when an unfinished poll or backfill ends.
+fn progress_snapshots(state: &State) -> Vec<&PgSnapshot> {
+    let mut snapshots = vec![&state.checkpoint.progress.snapshot];
+    if let Some(round) = &state.checkpoint.round {
+        snapshots.push(&round.to);
+    }
+    for entry in state.registry.tables.values() {
+        snapshots.push(&entry.progress.snapshot);
+        if let Some(pin) = &entry.pin
+            && let Some(target) = &pin.target
+        {
+            snapshots.push(&target.progress.snapshot);
+        }
+    }
+    snapshots
 }

@@ -10,6 +10,7 @@
 //! | `backfills` | Transactions that commit while a backfill is being prepared or is running |
 //! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
 //! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
+//! | `database_copies` | `recover --accept` and `recover --discard-pending` on a copy of the database |
 //! | `existing_rows` | The selection of the rows that precede the relay's setup, with `init --existing` |
 //! | `polling` | Polling on servers with restricted functions, and of locked or altered tables |
 //! | `parked` | Parked and skipped events across restores, backfills and renames |
@@ -52,6 +53,7 @@ mod tables;
 mod backfills;
 mod slots;
 mod servers;
+mod database_copies;
 mod existing_rows;
 mod polling;
 mod parked;
