@@ -485,9 +485,23 @@ fn send(
     producer.send(record).map_err(|(error, _)| error::code(&error))
 }
 
-/// Returns the event's timestamp in milliseconds since the Unix epoch.
+/// Returns the event's timestamp in milliseconds since the Unix epoch. The current time replaces a commit time in the future.
+///
+/// For a row that was read from its table, the creation time stands in for the commit time. It is hours ahead if the column holds
+/// local time east of UTC, and Kafka 4 rejects such a record by default. Replacing it only here also covers the events that are
+/// already parked, and keeps the value and headers of a redelivered event the same.
 fn timestamp_millis(event: &RoutedEvent) -> Option<i64> {
-    event.timestamp_micros.map(|micros| micros.div_euclid(1000))
+    /// How far ahead a commit time may be, so that ordinary clock skew does not give a duplicate another timestamp.
+    const MAX_CLOCK_SKEW_MICROS: i64 = 60_000_000;
+
+    let mut micros = event.timestamp_micros?;
+    if micros == event.transaction.commit_time_micros {
+        let now_micros = Timestamp::now().as_micros();
+        if micros.saturating_sub(now_micros) > MAX_CLOCK_SKEW_MICROS {
+            micros = now_micros;
+        }
+    }
+    Some(micros.div_euclid(1000))
 }
 
 /// Returns the size in bytes of a batch that holds only this event.

@@ -56,7 +56,8 @@ impl Comparison<'_> {
         // `--since` refers to the rows' creation times. The records before it can be skipped only if their timestamps are comparable
         // with those times, which is not the case if a route takes the timestamp from another column.
         let since = if self.has_comparable_timestamps { self.filter.since } else { None };
-        let since = since.map(|since| since.as_micros() / 1000 - MAX_CLOCK_SKEW_MS);
+        let lead_micros = self.tables.iter().map(|table| table.max_lead_micros).max().unwrap_or(0);
+        let since = since.map(|since| (since.as_micros() - lead_micros) / 1000 - MAX_CLOCK_SKEW_MS);
         let spans = logs.spans(&topic.name, since).await?;
         for span in &spans {
             let partition_index = self.partitions.index_of(topic, span.partition, &logs);

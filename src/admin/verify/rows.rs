@@ -59,6 +59,8 @@ pub(super) struct ComparedTable {
     pub(super) has_insert_order: bool,
     /// Whether a column holds each row's creation time.
     pub(super) has_creation_time: bool,
+    /// How far a creation time can be ahead of its record's timestamp, because the column may hold local time.
+    pub(super) max_lead_micros: i64,
     /// The indexes, in the table's shape, of the columns that are read.
     columns: Vec<usize>,
     /// The computed expressions, followed by `columns`.
@@ -259,6 +261,7 @@ impl ComparedTable {
         Self {
             has_insert_order: order.is_some() || time_column.is_some(),
             has_creation_time: time_column.is_some(),
+            max_lead_micros: table.creation_time().map_or(0, |column| column.max_lead_micros),
             columns,
             select_list: values,
             condition: Condition::from_sql(is_event_sql)

@@ -7,6 +7,7 @@
 mod backlog;
 mod crashes;
 mod columns;
+mod local_time;
 mod takeover;
 mod status_column;
 mod notifications;
