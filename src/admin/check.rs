@@ -23,9 +23,10 @@ mod schemas;
 mod sinks;
 mod rows;
 
-pub use doctor::check_replication_connection;
 pub use kafka::compacted_topics;
 pub(super) use sinks::RowSample;
+
+pub use crate::postgres::preflight::login::check_replication_connection;
 
 use std::time::Duration;
 
@@ -104,6 +105,7 @@ async fn check_shard(
     // A starting relay tolerates a column that the table lacks, because the rows that wait in the WAL may still have it. The
     // purpose `Validate` asks whether future rows can be delivered, so it reports such a column as an error.
     let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
+    let must_drain_slot = preflight.must_drain_slot(&config.source);
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified_server_warning(settings));
     // `members` lists the shards of the relay's set. Report those that are not running, and a `reshard` that has not finished. Each
@@ -126,7 +128,7 @@ async fn check_shard(
             SourceMode::Table => {
                 // `Table` is the polling mode. If a trigger notifies the poller of inserts, check that its notifications arrive.
                 findings.extend(polling::check_wakeup_trigger(&context).await);
-                findings.extend(doctor::check_polling_mode(&context).await);
+                findings.extend(doctor::check_polling_mode(&context, must_drain_slot).await);
             }
         }
         findings.extend(doctor::check_any_mode(&context).await);

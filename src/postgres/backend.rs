@@ -46,7 +46,7 @@ use crate::postgres::client::{
 };
 use crate::postgres::jobs::resend;
 use crate::postgres::preflight::recovery;
-use crate::postgres::preflight::{Preflight, PreflightPurpose, preflight};
+use crate::postgres::preflight::{Preflight, PreflightPurpose, check_reload, preflight};
 use crate::postgres::replication::publication;
 use crate::postgres::source::preview::Preview;
 use crate::postgres::store;
@@ -106,6 +106,13 @@ impl Backend for Postgres {
         // A restriction is a deliberate row filter or column list, so it is reported without a warning.
         let restrictions = report.restrictions.iter().map(|finding| Notice::Info(text(finding)));
         Ok(warnings.chain(restrictions).collect())
+    }
+
+    async fn check_reload(&self, config: &Config) -> Result<(), Failure> {
+        if self.source.is_preview() {
+            return Ok(());
+        }
+        check_reload(&config.for_postgres(&self.source), &self.settings).await
     }
 
     /// Returns whether the slot retains more WAL than the WAL budget allows.

@@ -7,6 +7,7 @@
 //! | `danger` | Describes the conditions that endanger a slot, or the server because of the slot |
 //! | `recovery` | Replaces an invalidated slot, for `on_slot_lost: recover` |
 //! | `server` | Checks the server's version, that it is a primary, and its replication settings |
+//! | `login` | Tests the replication login, for `check` and before a reload |
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
 //! | `large_object` | Warns about payload columns that only refer to large objects |
 //! | `slot` | Checks the slot and the stored state, and decides from them whether and how the relay can start |
@@ -16,6 +17,7 @@
 pub mod danger;
 pub mod recovery;
 pub mod server;
+pub mod login;
 pub mod table;
 pub mod large_object;
 mod slot;
@@ -38,6 +40,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::store::members::{Member, Members};
 use crate::postgres::store::shards;
+use crate::postgres::store::state::Source;
 use crate::postgres::store::{Decision, RelayView, StateFormat, lease};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -89,6 +92,14 @@ impl Preflight {
     /// Whether the relay belongs to a set that `reshard` has not started yet.
     pub fn is_pending(&self, source: &PostgresConfig) -> bool {
         self.members.get(source.sharding.own_shard).is_some_and(Member::is_pending)
+    }
+
+    /// Whether the relay is configured to poll, but must first stream the events that its slot still holds.
+    pub fn must_drain_slot(&self, source: &PostgresConfig) -> bool {
+        let Some(view) = &self.view else { return false };
+        source.mode == SourceMode::Table
+            && view.state.checkpoint.source == Source::Slot
+            && view.has_usable_slot()
     }
 
     /// Returns the warnings, which do not keep `run` from starting.
@@ -215,6 +226,29 @@ pub async fn preflight(
     }
 
     Ok((preflight, session))
+}
+
+/// Fails unless a relay with this configuration could start once the running relay has stopped.
+pub async fn check_reload(
+    config: &Config<PostgresConfig>,
+    settings: &Settings,
+) -> Result<(), Failure> {
+    let (mut report, session) =
+        Box::pin(preflight(config, settings, PreflightPurpose::Start)).await?;
+    if let Some(session) = &session {
+        let context = Context { config, settings, session };
+        if config.source.mode == SourceMode::Wal {
+            // The running relay frees its walsender, even if it streams from a temporary slot or from another one than `config` names.
+            if login::Walsenders::read(&context).await?.is_one_held_by_relay {
+                report.findings.retain(|finding| finding.subject != "`max_wal_senders`");
+            }
+            report.findings.push(login::check_for_stream(&context).await);
+            adapt_fixes_to_provider(&mut report.findings, session).await;
+        } else if report.must_drain_slot(&config.source) {
+            report.findings.push(Box::pin(login::check_for_drain(config, settings)).await);
+        }
+    }
+    report.first_error().map_or(Ok(()), Err)
 }
 
 /// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a finding with a

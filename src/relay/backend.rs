@@ -29,6 +29,12 @@ pub trait Backend {
     /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
 
+    /// Checks that [`Backend::open`] would succeed once the running relay has stopped. A backend overrides this if its preflight
+    /// leaves something for `open` to find out, which in a reload would be too late.
+    async fn check_reload(&self, config: &Config) -> Result<(), Failure> {
+        self.preflight(config).await.map(drop)
+    }
+
     /// Returns whether no process is reading the stream, and the server retains more WAL for it than `wal_budget` allows.
     ///
     /// A relay whose only sink cannot connect normally leaves the stream to another instance. If this returns `true`, it starts

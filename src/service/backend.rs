@@ -102,6 +102,10 @@ impl Backend for AnyBackend {
         either!(self, backend => Box::pin(backend.preflight(config)).await)
     }
 
+    async fn check_reload(&self, config: &Config) -> Result<(), Failure> {
+        either!(self, backend => Box::pin(backend.check_reload(config)).await)
+    }
+
     /// Returns whether no process is reading the stream, and the server retains more WAL for it than `wal_budget` allows.
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
         either!(self, backend => Box::pin(backend.is_over_budget(config)).await)

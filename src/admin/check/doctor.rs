@@ -36,19 +36,17 @@ mod schedule;
 use std::time::Duration;
 
 use super::with_timeout;
-use crate::postgres::client::{HasSqlState as _, Limits, SqlState};
-use crate::postgres::preflight::{Context, polling};
+use crate::postgres::client::Limits;
+use crate::postgres::preflight::{Context, login, polling};
 use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::replication::{Connection, Identity};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
-use crate::report::finding::Remedy;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
 pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
-    let mut findings = vec![check_replication_connection(context).await];
+    let mut findings = vec![login::check_for_stream(context).await];
     // Override only the statement timeout, so that the server also abandons a check that takes too long.
     let limits = Limits::INHERITED.with_statement(CHECK_TIMEOUT);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
@@ -70,17 +68,29 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
     // This checks that the relay may set the status columns.
     run_check(&mut findings, "marks", polling::check_status_columns(context)).await;
     run_check(&mut findings, "partitioning", partition_key::check(context)).await;
-    run_check(&mut findings, "other slots", abandoned_slots::check(context)).await;
+    run_check(
+        &mut findings,
+        "other slots",
+        abandoned_slots::check(context, /* needs_own_slot */ true),
+    )
+    .await;
     run_check(&mut findings, "clock", clock::check(context)).await;
     findings
 }
 
-/// Runs those checks of WAL mode that also apply to a polling relay, which has no slot.
-pub(super) async fn check_polling_mode(context: &Context<'_>) -> Vec<Finding> {
+/// Runs those checks of WAL mode that also apply to a polling relay. `must_drain_slot` says that it has yet to deliver
+/// the events in the slot from which it used to stream.
+pub(super) async fn check_polling_mode(
+    context: &Context<'_>,
+    must_drain_slot: bool,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
+    if must_drain_slot {
+        findings.push(Box::pin(login::check_for_drain(context.config, context.settings)).await);
+    }
     let slot = None;
     run_check(&mut findings, "failover", failover::check(context, slot)).await;
-    run_check(&mut findings, "other slots", abandoned_slots::check(context)).await;
+    run_check(&mut findings, "other slots", abandoned_slots::check(context, must_drain_slot)).await;
     findings
 }
 
@@ -95,43 +105,6 @@ pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
     run_check(&mut findings, "receipts", receipts::check(context)).await;
     run_check(&mut findings, "schedule", schedule::check(context)).await;
     findings
-}
-
-/// Checks that the role may replicate by opening a replication connection. Reading `rolreplication` would not suffice,
-/// because it is not the only way to have that privilege.
-pub async fn check_replication_connection(context: &Context<'_>) -> Finding {
-    let settings = context.settings.clone();
-    let timeout = context.config.source.wal_sender_timeout;
-    let subject = "replication connection";
-
-    // A replication connection through Pgpool-II would open, but could not carry the stream. So detect Pgpool-II first, with a
-    // command that PostgreSQL itself rejects.
-    let is_pgpool = context
-        .session
-        .query_text_rows("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
-        .await
-        .is_ok();
-    if is_pgpool {
-        let pooler_failure = settings.pooler_failure();
-        return Finding::from_failure(subject, &pooler_failure);
-    }
-
-    // Connect, and run `IDENTIFY_SYSTEM`. This needs no `CHECK_TIMEOUT`, because the connection's own timeout limits each step.
-    let connecting = tokio::task::spawn_blocking(move || {
-        Connection::connect(&settings, "pgoutbox check", timeout)?.identify()
-    });
-    match connecting.await {
-        Ok(Ok(Identity { system_identifier, timeline, .. })) => {
-            Finding::ok(subject, format!("system {system_identifier}, timeline {timeline}"))
-        }
-        Ok(Err(failure)) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
-            // A remedy is a fix as data, which is later worded for the platform that hosts the server.
-            let remedy = Remedy::GrantReplication(context.settings.user.clone());
-            Finding::from_failure(subject, &failure).remedy(remedy)
-        }
-        Ok(Err(failure)) => Finding::from_failure(subject, &failure),
-        Err(error) => Finding::error(subject, format!("check was aborted: {error}")),
-    }
 }
 
 /// Runs `check` and appends its findings. If it fails or times out, appends a warning that `subject` is not checked.

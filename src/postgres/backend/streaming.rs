@@ -20,7 +20,7 @@ use super::take::Takeover;
 use crate::config::{Config, PostgresConfig, TrialSource};
 use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
-use crate::postgres::preflight::Preflight;
+use crate::postgres::preflight::{Preflight, login};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::walsender::can_stream_large_transactions;
 use crate::postgres::replication::{Identity, slot};
@@ -36,6 +36,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{OpenContext, Opened, Storage, Stream};
 use crate::relay::report::journal::{Journal, Tone};
+use crate::report::finding::Level;
 
 const SERVER_VERSION_SQL: &str = "SELECT current_setting('server_version_num')::integer";
 
@@ -154,9 +155,15 @@ impl Postgres {
                     holder,
                 )));
             }
-            Err(failure)
-                if action == SessionAction::Drain && failure.class() != FailureClass::Transient =>
-            {
+            Err(failure) if action == SessionAction::Drain => {
+                // Polling permits a pooler, whose rejection of the replication login looks like a transient failure.
+                let finding = Box::pin(login::check_for_drain(config, &self.settings)).await;
+                if finding.severity == Level::Error && finding.class != FailureClass::Transient {
+                    return Err(finding.to_failure());
+                }
+                if failure.class() == FailureClass::Transient {
+                    return Err(failure);
+                }
                 return Err(undrained_slot_failure(
                     config.source.slot.as_deref().unwrap_or_default(),
                     failure,

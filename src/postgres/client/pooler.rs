@@ -81,7 +81,8 @@ impl Settings {
 }
 
 const GENERIC_POOLER_FIX: &str = "connect directly to the PostgreSQL host and port; a pooler supports only \
-                         polling (`mode: table` or `run --poll`)";
+                         polling (`mode: table` or `run --poll`), and a relay that has a slot needs the \
+                         direct connection until it has switched to polling";
 
 #[cfg(test)]
 mod tests {

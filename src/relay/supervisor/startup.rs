@@ -28,7 +28,7 @@ impl<B: Backend> Relay<B> {
     /// Returns the first failure. A sink's failure is ignored if the `running` configuration has it too, because an
     /// existing problem must not block an unrelated change.
     pub async fn check_reload(&mut self, running: &Config) -> Result<(), Failure> {
-        self.backend.preflight(&self.config).await?;
+        self.backend.check_reload(&self.config).await?;
 
         // A probe starts and stops each sink without sending anything. Each sink that fails yields a fault.
         let faults = start::probe_for_faults(&self.config).await?;

@@ -2,7 +2,6 @@
 //!
 //! Such a slot retains WAL until the disk is full.
 
-use crate::config::SourceMode;
 use crate::postgres::preflight::Context;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::{self, InactiveSlot, TableState};
@@ -11,7 +10,11 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;
 
-pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
+/// `needs_own_slot` says that this relay reads the WAL, or has yet to drain its slot before it polls.
+pub(super) async fn check(
+    context: &Context<'_>,
+    needs_own_slot: bool,
+) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     // Without the table `pgoutbox.relay`, no slot is known to belong to a relay.
     let [(_name, relay_table), _parked_table] = store::table_states(session).await?;
@@ -19,10 +22,9 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(Vec::new());
     }
 
-    // A relay that reads the WAL needs its slot, even if it is stopped at the moment. A polling relay does not, so its own slot
+    // A relay that reads the WAL needs its slot, even if it is stopped at the moment. Once a polling relay has drained its slot, that
     // counts as abandoned. Such a slot can remain if the relay was killed while it was switching to polling.
-    let reads_wal = config.source.mode == SourceMode::Wal;
-    let needed_slot = if reads_wal { config.source.slot.as_ref() } else { None };
+    let needed_slot = if needs_own_slot { config.source.slot.as_ref() } else { None };
     let mut abandoned_slots = InactiveSlot::all_except(session, needed_slot).await?;
 
     // Leave out the slots of the other shards in this relay's set, because `pgoutbox check` reports inactive shards separately.
