@@ -95,6 +95,8 @@ pub struct Table {
     pub is_partitioned: bool,
     /// Whether the connected database role has `USAGE` on the schema and `SELECT` on the table.
     has_select_privilege: bool,
+    /// Whether that role has `USAGE` on the schema and `SELECT` on at least one column.
+    has_column_privilege: bool,
     /// Whether row-level security applies to the connected database role.
     pub has_row_security: bool,
     /// The SQL condition for this relay's rows: the shard's predicate, or else the publication's row filter.
@@ -106,6 +108,8 @@ pub struct Table {
     pub fingerprint: Option<String>,
     /// The IDs of the transactions that wrote the catalog rows that `fingerprint` summarizes.
     pub coverage_xids: Vec<u32>,
+    /// Whether the table was added to the publication by a later transaction than the one that created it.
+    pub is_published_late: bool,
 }
 
 impl Table {
@@ -208,6 +212,12 @@ impl Table {
     /// Whether the connected database role can read every row.
     pub fn may_select(&self) -> bool {
         self.has_select_privilege && !self.has_row_security
+    }
+
+    /// Whether the connected database role can read nothing, and a grant would let it read every row. Column grants and
+    /// row-level security are deliberate restrictions, so they do not count.
+    pub fn lacks_only_grant(&self) -> bool {
+        !self.has_select_privilege && !self.has_column_privilege && !self.has_row_security
     }
 
     /// Returns the text of a fix, with the statements that let `role` read every row.

@@ -39,7 +39,7 @@ use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::setup::TRIAL_COMMENT;
 use crate::postgres::setup::live::{self, RelayRole};
-use crate::postgres::setup::statements::grants;
+use crate::postgres::setup::statements::{grants, outbox_grant, schema_grant};
 use crate::postgres::store::members::Member;
 use crate::postgres::store::shards;
 use crate::postgres::store::{StateFormat, relays};
@@ -265,9 +265,15 @@ impl Init<'_> {
             self.report("created", &format!("publication {name}"))?;
         }
 
+        // A running relay streams a table as soon as it is published, and must by then be able to backfill its earlier rows.
+        let coverage = preflight::coverage(session, config).await?;
+        if !coverage.omissions.is_empty() {
+            self.grant_outbox_privileges().await?;
+        }
+
         // Three things are repaired: a shard's row filter, missing tables, and the published operations. Any other
         // restriction of the publication is assumed to be deliberate.
-        if preflight::coverage(session, config).await?.has_wrong_filter {
+        if coverage.has_wrong_filter {
             let sql =
                 publication::set_tables_sql(name, &Catalog::shard_filters(session, source).await?);
             session.batch(&format!("changing publication `{name}`"), &sql).await?;
@@ -339,6 +345,19 @@ impl Init<'_> {
             return Err(Failure::fixable(message).fix(
                 format!("set a different `source.postgres.publication`, or share this one: `{INIT} --share-publication`"),
             ));
+        }
+        Ok(())
+    }
+
+    /// Grants the privileges on the outbox tables and their schemas, unless `init` is connected as the relay's role.
+    async fn grant_outbox_privileges(&mut self) -> Result<(), Failure> {
+        let Context { config, settings, session } = self.context;
+        if live::find_role(session, &settings.user).await?.is_some_and(|role| role.is_current) {
+            return Ok(());
+        }
+        for table in &publication::configured_tables(session, &config.source).await? {
+            let needed = vec![outbox_grant(table, settings), schema_grant(&table.schema, settings)];
+            self.grant_missing(needed).await?;
         }
         Ok(())
     }

@@ -76,7 +76,7 @@ pub fn script(
     script.push_str(&create_publication_sql(source));
     for pattern in &source.patterns {
         script.push_str(&comment(&format!(
-            "For each table that matches `{}`, run: ALTER PUBLICATION {} ADD TABLE …;",
+            "For each table that matches `{}`, run in one transaction: ALTER PUBLICATION {} ADD TABLE …;",
             pattern.name(),
             escape_identifier(&source.publication)
         )));

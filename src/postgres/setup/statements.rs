@@ -79,21 +79,14 @@ pub fn grants(
     tables: &[TableConfig],
     settings: &Settings,
 ) -> Vec<(String, String)> {
-    let user = literal(&settings.user);
-    let role = escape_identifier(&settings.user);
-    // `GRANT` takes the object's quoted name. The `has_…_privilege` functions take `lookup_name`, which is quoted only
-    // for a table.
-    let grant = |privileges: &str, kind: &str, quoted_name: String, lookup_name: &str| {
-        let is_granted_sql = format!(
-            "SELECT bool_and(has_{kind}_privilege({user}, {}, privilege)) \
-             FROM regexp_split_to_table('{privileges}', ', ') AS privilege",
-            literal(lookup_name)
-        );
-        (format!("GRANT {privileges} ON {kind} {quoted_name} TO {role}"), is_granted_sql)
-    };
-
     let database = &settings.dbname;
-    let mut grants = vec![grant("CONNECT", "DATABASE", escape_identifier(database), database)];
+    let mut grants = vec![privilege_grant(
+        settings,
+        "CONNECT",
+        "DATABASE",
+        &escape_identifier(database),
+        database,
+    )];
     let mut schemas: Vec<&str> = Vec::new();
     // Only a relay with a `slot` setting stores its state and parked events.
     if config.source.slot.is_some() {
@@ -102,22 +95,31 @@ pub fn grants(
             ("pgoutbox.relay", "SELECT, INSERT, UPDATE"),
             ("pgoutbox.parked", "SELECT, INSERT, UPDATE, DELETE"),
         ] {
-            grants.push(grant(privileges, "TABLE", table.to_owned(), table));
+            grants.push(privilege_grant(settings, privileges, "TABLE", table, table));
         }
     }
 
     for table in tables {
-        let name = qualified(table);
-        let privileges = if table.retention.is_some() { "SELECT, DELETE" } else { "SELECT" };
-        grants.push(grant(privileges, "TABLE", name.clone(), &name));
+        grants.push(outbox_grant(table, settings));
         if !schemas.contains(&&*table.schema) {
             schemas.push(&table.schema);
         }
     }
 
-    let usage = |schema| grant("USAGE", "SCHEMA", escape_identifier(schema), schema);
-    grants.extend(schemas.into_iter().map(usage));
+    grants.extend(schemas.into_iter().map(|schema| schema_grant(schema, settings)));
     grants
+}
+
+/// Returns the grant on an outbox table, as a pair like those of [`grants`].
+pub fn outbox_grant(table: &TableConfig, settings: &Settings) -> (String, String) {
+    let name = qualified(table);
+    let privileges = if table.retention.is_some() { "SELECT, DELETE" } else { "SELECT" };
+    privilege_grant(settings, privileges, "TABLE", &name, &name)
+}
+
+/// Returns the grant on a schema, as a pair like those of [`grants`].
+pub fn schema_grant(schema: &str, settings: &Settings) -> (String, String) {
+    privilege_grant(settings, "USAGE", "SCHEMA", &escape_identifier(schema), schema)
 }
 
 /// Prefixes `sql` with an advisory lock that serializes concurrent runs of `init`, and suppresses the notices about
@@ -126,4 +128,23 @@ pub fn with_init_lock(sql: &str) -> String {
     format!(
         "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK_KEY});\n{sql}"
     )
+}
+
+/// Builds one pair of [`grants`]. `GRANT` takes the object's quoted name. The `has_…_privilege` functions take
+/// `lookup_name`, which is quoted only for a table.
+fn privilege_grant(
+    settings: &Settings,
+    privileges: &str,
+    kind: &str,
+    quoted_name: &str,
+    lookup_name: &str,
+) -> (String, String) {
+    let user = literal(&settings.user);
+    let role = escape_identifier(&settings.user);
+    let is_granted_sql = format!(
+        "SELECT bool_and(has_{kind}_privilege({user}, {}, privilege)) \
+         FROM regexp_split_to_table('{privileges}', ', ') AS privilege",
+        literal(lookup_name)
+    );
+    (format!("GRANT {privileges} ON {kind} {quoted_name} TO {role}"), is_granted_sql)
 }

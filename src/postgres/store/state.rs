@@ -18,6 +18,7 @@
 //! |---|---|
 //! | `checkpoint`, `registry` | Define the two parts of [`State`] |
 //! | `action` | Derives whether the next session streams, drains the slot, backfills or polls |
+//! | `grant` | Decides whether the stream waits for a privilege that a backfill lacks |
 //! | `observe` | Reconciles the state with the configuration, catalog and slot, and pins the tables that may have missed rows |
 //! | `repeat` | Remembers a completed backfill as a [`ClosedGap`], and repeats it if its overlap may leave a key on an old event |
 //! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
@@ -27,6 +28,7 @@
 
 mod checkpoint;
 mod deployment;
+mod grant;
 mod registry;
 mod horizon;
 mod exemption;
@@ -44,6 +46,7 @@ pub use self::action::SessionAction;
 pub use self::checkpoint::{BackfillCursor, BackfillPhase, Checkpoint, RoundCursor, Source};
 pub use self::deployment::{Deployment, DeploymentKind};
 pub use self::exemption::{CreatedRange, Exemption, LossCause, MAX_CLOCK_SKEW_MICROS, ReceiptLoss};
+pub use self::grant::GrantWait;
 pub use self::horizon::{ReceiptHorizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{
     BackfillTarget, InheritedProgress, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,

@@ -59,6 +59,12 @@ struct TableDescription {
     is_partitioned: bool,
     /// Whether the connected role has the privileges to read the table.
     is_granted: bool,
+    /// Whether it has the privileges to read at least one column.
+    #[serde(default)]
+    has_column_privilege: bool,
+    /// Whether the table was added to the publication by a later transaction than the one that created it.
+    #[serde(default)]
+    is_published_late: bool,
     /// Whether row-level security applies to the connected role.
     hides_rows: bool,
     columns: Vec<TableColumn>,
@@ -234,6 +240,8 @@ impl TableDescription {
             matching_partitions,
             is_partitioned,
             is_granted,
+            has_column_privilege,
+            is_published_late,
             hides_rows,
             columns,
             unordered_sequences,
@@ -306,10 +314,12 @@ impl TableDescription {
             matching_partitions,
             is_partitioned,
             has_select_privilege: is_granted,
+            has_column_privilege,
             has_row_security: hides_rows,
             filter,
             fingerprint,
             coverage_xids,
+            is_published_late,
         }
     }
 }

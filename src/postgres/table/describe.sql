@@ -29,6 +29,10 @@ SELECT class.oid::bigint, wanted.is_configured,
              AND EXISTS (SELECT FROM unnest(@3@::text[], @4@::text[]) AS pattern (schema, name)
                          WHERE own.nspname ~ pattern.schema AND own.relname ~ pattern.name)) AS matching_partitions,
        coalesce(has_schema_privilege(schema.oid, 'USAGE') AND has_table_privilege(class.oid, 'SELECT'), false) AS is_granted,
+       coalesce(has_schema_privilege(schema.oid, 'USAGE') AND has_any_column_privilege(class.oid, 'SELECT'), false) AS has_column_privilege,
+       -- The catalog row of a system column keeps the ID of the transaction that created the table.
+       ((SELECT xmin FROM pg_publication_rel WHERE prpubid = publication.oid AND prrelid = class.oid)
+        = (SELECT xmin FROM pg_attribute WHERE attrelid = class.oid AND attnum = -1)) IS FALSE AS is_published_late,
        row_security_active(class.oid) AS hides_rows,
        ARRAY(
            SELECT json_build_object(

@@ -7,6 +7,7 @@
 //! | Module | Tests |
 //! |---|---|
 //! | `tables` | Tables that join or leave the configuration or the publication, or are renamed |
+//! | `grants` | Gaps in tables that the relay's role may not read yet |
 //! | `backfills` | Transactions that commit while a backfill is being prepared or is running |
 //! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
 //! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
@@ -50,6 +51,7 @@ macro_rules! scenarios {
 
 mod fixture;
 mod tables;
+mod grants;
 mod backfills;
 mod slots;
 mod servers;

@@ -68,6 +68,8 @@ pub enum Action {
     Rename(TableId),
     /// Renames a required column, or restores its name.
     RenameColumn(TableId),
+    /// Revokes the relay's `SELECT` privilege on `Orders`, or grants it again.
+    ToggleGrant,
     /// Gives every row a new `xmin`.
     Rewrite(TableId),
 

@@ -87,10 +87,11 @@ impl Backfill {
         let target = target.clone();
         let table = Arc::clone(table);
 
-        // A real query would fail if the table or a required column had been renamed since the session began.
+        // A real query would fail if the table or a required column had been renamed since the session began, or the grant revoked.
         let definition = world.server.data.tables[id as usize];
-        let has_table_changed =
-            definition.lacks_column || id.describe(definition).name != table.name;
+        let has_table_changed = definition.lacks_column
+            || definition.lacks_grant
+            || id.describe(definition).name != table.name;
         if !self.fence.permits_writes(&world.server) || has_table_changed {
             self.has_failed = true;
         }

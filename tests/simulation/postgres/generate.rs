@@ -42,6 +42,7 @@ const CHOICES: &[Choice] = &[
     (1, 0.5, |_| Action::CreateTenant),
     (2, 0.25, |it| Action::Rename(it.table())),
     (2, 0.15, |it| Action::RenameColumn(it.table())),
+    (2, 0.15, |_| Action::ToggleGrant),
     (1, 0.15, |it| Action::Rewrite(it.table())),
     // The crash sets the slot back by this many confirmations.
     (1, 0.2, |it| Action::CrashServer(it.rng.random_range(0..3))),

@@ -59,8 +59,8 @@ impl Fence {
 pub fn snapshot(world: &World<'_>) -> WalSnapshot {
     let progress = world.server.current_progress();
     let wal_end = world.server.wal_end();
-    // `at` is the time of the snapshot. The modeled server has no clock, so the end of the WAL stands in for the time.
-    WalSnapshot { progress, wal_end, at: Some(wal_end.to_string()) }
+    // `at` is the time of the snapshot. Modeled commits have no time, so the end of the WAL stands in for it.
+    WalSnapshot { progress, wal_end, at: Some(wal_end.to_string()), server_time: world.now.wall }
 }
 
 impl Guard {

@@ -36,6 +36,12 @@ fn a_table_that_is_renamed_before_its_gap_is_detected_holds_its_backlog() {
 }
 
 #[test]
+fn no_row_overtakes_a_gap_that_lacks_only_a_grant() {
+    let row = Write(Orders, 0, Event);
+    replay(&[Run, ToggleGrant, Unpublish(Orders), row, Publish(Orders), row, Run, Wait(300), Run]);
+}
+
+#[test]
 fn an_earlier_rename_does_not_hide_a_replaced_slot() {
     let row = Write(Orders, 1, Event);
     let rename = Rename(Orders);

@@ -29,6 +29,8 @@ pub struct Definition {
     pub is_renamed: bool,
     /// Whether the required column `payload` has been renamed, so that the relay cannot find it.
     pub lacks_column: bool,
+    /// Whether the relay's role lacks `SELECT` on the table.
+    pub lacks_grant: bool,
     /// The number of the DDL statement that added the table to the publication, or `None` if it is not published.
     pub published_by: Option<u64>,
     /// The ID of the last transaction that added the table to the publication or removed it.
@@ -48,8 +50,8 @@ pub struct Settings {
     pub streams_large_transactions: bool,
 }
 
-/// A table, whether it is renamed, and whether it lacks a required column.
-type TableVariant = (TableId, bool, bool);
+/// A table, whether it is renamed, whether it lacks a required column, and whether it lacks its grant.
+type TableVariant = (TableId, bool, bool, bool);
 
 thread_local! {
     static CONFIGS: RefCell<HashMap<Settings, Rc<Config>>> = RefCell::default();
@@ -77,7 +79,8 @@ impl TableId {
 
     /// Returns the table's cached production description. It lacks the publication's details, which [`Settings::catalog`] adds.
     pub fn describe(self, definition: Definition) -> Arc<Table> {
-        let variant = (self, definition.is_renamed, definition.lacks_column);
+        let variant =
+            (self, definition.is_renamed, definition.lacks_column, definition.lacks_grant);
         TABLES.with_borrow_mut(|cache| {
             Arc::clone(cache.entry(variant).or_insert_with(|| build_table(variant)))
         })
@@ -157,7 +160,7 @@ pub fn catalog_signature(definitions: &[Definition; 3]) -> String {
 }
 
 /// Builds the JSON that the catalog query would return for this table, and parses it with the production code.
-fn build_table((id, is_renamed, lacks_column): TableVariant) -> Arc<Table> {
+fn build_table((id, is_renamed, lacks_column, lacks_grant): TableVariant) -> Arc<Table> {
     let payload = if lacks_column { "body" } else { "payload" };
     // Each column has a name, a type OID, a `typcategory` and a default.
     let mut columns = ["id", "aggregate_type", "aggregate_id", "type", payload]
@@ -183,7 +186,7 @@ fn build_table((id, is_renamed, lacks_column): TableVariant) -> Arc<Table> {
     };
     let description = json!({
         "oid": id.oid(), "is_configured": true, "name": {"schema": "public", "table": id.name(is_renamed)},
-        "members": [id.oid()], "is_partitioned": false, "is_granted": true, "hides_rows": false,
+        "members": [id.oid()], "is_partitioned": false, "is_granted": !lacks_grant, "hides_rows": false,
         "columns": (1..).zip(columns).map(column).collect::<Vec<_>>(), "unordered_sequences": [],
     });
 

@@ -64,9 +64,9 @@ impl Surveys {
             let table = &job.request.table;
             let now = world.now.instant;
             let id = TableId::from_oid(table.oid);
-            // This is the table as the catalog has it now. A rename would make the survey's real queries fail.
+            // This is the table as the catalog has it now. A rename or a revoked grant would make the survey's real queries fail.
             let current = id.describe(world.server.data.tables[id as usize]);
-            job.outcome = if is_same_server && current.name == table.name {
+            job.outcome = if is_same_server && current.name == table.name && current.may_select() {
                 job.step(world)
             } else {
                 SurveyOutcome::Failed(

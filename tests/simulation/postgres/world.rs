@@ -259,6 +259,11 @@ impl<'h> World<'h> {
             Action::RenameColumn(table) => {
                 _ = server.alter(table, EXCLUSIVE_LOCK, |it, _| it.lacks_column = !it.lacks_column);
             }
+            Action::ToggleGrant => {
+                _ = server.alter(TableId::Orders, NO_EXCLUSIVE_LOCK, |it, _| {
+                    it.lacks_grant = !it.lacks_grant;
+                });
+            }
             // A rewrite gives every row a new `xmin`. Raising `version` only makes `alter` see a changed table.
             Action::Rewrite(table) => {
                 if server.alter(table, EXCLUSIVE_LOCK, |it, _| it.version += 1) {
@@ -441,6 +446,7 @@ impl<'h> World<'h> {
         for table in TableId::ALL {
             if self.server.data.tables[table as usize].exists {
                 self.server.alter(table, EXCLUSIVE_LOCK, |it, _| it.lacks_column = false);
+                self.server.alter(table, NO_EXCLUSIVE_LOCK, |it, _| it.lacks_grant = false);
                 self.publish(table);
             }
         }

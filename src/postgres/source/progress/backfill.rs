@@ -42,6 +42,8 @@ pub(super) struct PinnedTables {
     outcomes: Vec<(Arc<Table>, SurveyOutcome)>,
     /// The problem that keeps a held table from being surveyed, if any.
     obstacle: Option<Failure>,
+    /// Whether some held table waits for the `SELECT` privilege.
+    awaits_grant: bool,
     /// The digests of the watched tables' rows that the stream has brought.
     streamed_digests: Digests,
     /// The OIDs of the watched tables whose gap needs an operator and has been logged.
@@ -78,6 +80,7 @@ impl PinnedTables {
         let mut watched = BTreeSet::new();
         let mut to_survey = Vec::new();
         let mut obstacle = None;
+        let mut awaits_grant = false;
 
         // A table's `member_oids` are its own OID and those of its partitions.
         for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
@@ -86,13 +89,16 @@ impl PinnedTables {
                 if state.backfill_target(source, table).is_none() {
                     to_survey.push((Arc::clone(table), SurveyGoal::Target));
                 }
-            } else if State::awaits_backfill(source, table)
+            } else if state.awaits_backfill(source, table)
                 && !sabotage::active(Fault::StreamPastBlockedGap)
             {
-                // Unlike above, the backfill can start only after an operator has repaired the publication or the table's columns. The
+                // Unlike above, the backfill can start only after an operator has repaired the publication, columns or grant. The
                 // table is held meanwhile. The sabotage omits that, so that newer rows overtake the gap.
                 held.extend(&table.member_oids);
                 obstacle = obstacle.or_else(|| backfill_obstacle(config, state, table));
+                if state.awaits_grant(table) {
+                    awaits_grant = true;
+                }
             } else if table.may_select()
                 && table.fingerprint.is_some()
                 && table.check_shape().is_ok()
@@ -141,6 +147,7 @@ impl PinnedTables {
         permit.held = held;
         permit.watched = watched;
         self.obstacle = obstacle;
+        self.awaits_grant = awaits_grant;
         permit.backfill_delay = self.backfill_delay(permit);
         (!to_survey.is_empty() || !self.outcomes.is_empty()).then_some(to_survey)
     }
@@ -160,6 +167,10 @@ impl PinnedTables {
         for digest in digests.into_iter().take(room) {
             self.streamed_digests.insert(digest);
         }
+    }
+
+    pub(super) fn awaits_grant(&self) -> bool {
+        self.awaits_grant
     }
 
     /// Whether a survey or a new session is pending, so that the tracker should check frequently.

@@ -19,13 +19,18 @@ use super::{TrackerConfig, WalSnapshot};
 use crate::postgres::store::state::{GapStage, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
 
 /// A change of the stored state. It is idempotent, and stays valid if a command has changed the state meanwhile.
 #[derive(Debug)]
 pub struct StateChange {
     pub(super) config: Arc<TrackerConfig>,
-    /// The current descriptions of the outbox tables, if the stored state does not reflect them yet.
-    pub(super) catalog: Option<Arc<Catalog>>,
+    /// The current descriptions of the outbox tables.
+    pub(super) catalog: Arc<Catalog>,
+    /// Whether the stored state does not reflect `catalog` yet.
+    pub(super) has_new_catalog: bool,
+    /// The server's time, by which the waits for a grant start and end.
+    pub(super) server_time: Timestamp,
     /// The results of the surveys of pinned tables, each with the table's OID.
     pub(super) pins: Vec<(u32, PinChange)>,
     /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not pinned.
@@ -41,9 +46,10 @@ pub struct StateChange {
 impl StateChange {
     pub fn apply(&self, state: &mut State) {
         // This comes first, so that a table whose publication has changed is pinned before the progress advances.
-        if let Some(catalog) = &self.catalog {
-            state.reconcile(&self.config.source, catalog);
+        if self.has_new_catalog {
+            state.reconcile(&self.config.source, &self.catalog);
         }
+        state.update_grant_waits(&self.catalog, self.server_time);
         for (oid, change) in &self.pins {
             change.apply(state, *oid);
         }

@@ -62,7 +62,7 @@ enum Stage {
     Statistics,
     /// Takes a snapshot together with the end of the WAL.
     Snapshot,
-    /// Reads the catalog, if another client's transaction has ended since the last read.
+    /// Reads the catalog, if another client's transaction has ended since the last read, or a table waits for a grant.
     Catalog,
     /// Tells the reader which tables it may stream.
     Gate,
@@ -171,16 +171,18 @@ impl Tracker {
                 Query::Statistics(members.copied().collect())
             }),
             Stage::Snapshot => Some(Query::Snapshot),
-            Stage::Catalog => self
-                .own_transactions
-                .has_other_activity_between(
-                    &self.catalog_snapshot,
-                    &check.snapshot.progress.snapshot,
-                )
-                .then(|| Query::Catalog {
+            Stage::Catalog => {
+                let snapshot = &check.snapshot.progress.snapshot;
+                let has_activity = self
+                    .own_transactions
+                    .has_other_activity_between(&self.catalog_snapshot, snapshot);
+                // A grant through a role membership does not change the signature. It shows only once the catalog has expired,
+                // and the server may be idle by then.
+                (has_activity || self.pinned.awaits_grant()).then(|| Query::Catalog {
                     current: Arc::clone(&self.catalog),
                     known: self.state.table_oids(),
-                }),
+                })
+            }
             Stage::Gate => {
                 check.has_read_catalog = true;
                 // With `large_transactions: stream`, the reader discards large transactions that have no events. That is safe only
@@ -190,7 +192,7 @@ impl Tracker {
                 // Tell the reader as of which snapshot and time the catalog is known to be current.
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
                 self.permit.catalog = Some(Arc::clone(&self.catalog));
-                self.plan_backfills()
+                self.plan_backfills(check)
             }
             Stage::Slot => self.slot_query(),
             Stage::Coverage => {
@@ -212,7 +214,7 @@ impl Tracker {
                     // Forget the overlap once the stream is settled past its end.
                     self.permit.overlap.take_if(|overlap| overlap.until <= settled);
                 }
-                self.plan_backfills()
+                self.plan_backfills(check)
             }
             Stage::Reopen => {
                 let reason = check.settled.and_then(|settled| self.reopen_reason(now, settled));
@@ -286,12 +288,13 @@ impl Tracker {
     }
 
     /// Holds the tables that await a backfill, and starts their surveys. A new pin takes effect even before it is stored.
-    fn plan_backfills(&mut self) -> Option<Query> {
+    fn plan_backfills(&mut self, check: &Check) -> Option<Query> {
         let mut state = self.state.clone();
         if self.has_new_catalog {
             // This pins the tables for which the new catalog reveals a gap.
             state.reconcile(&self.config.source, &self.catalog);
         }
+        state.update_grant_waits(&self.catalog, check.snapshot.server_time);
         let tables = self.pinned.plan(&self.config, &state, &self.catalog, &mut self.permit)?;
         Some(Query::Survey { state, tables })
     }
@@ -315,7 +318,9 @@ impl Tracker {
         let stored = &self.state.checkpoint.progress;
         let mut change = StateChange {
             config: Arc::clone(&self.config),
-            catalog: self.has_new_catalog.then(|| Arc::clone(&self.catalog)),
+            catalog: Arc::clone(&self.catalog),
+            has_new_catalog: self.has_new_catalog,
+            server_time: snapshot.server_time,
             pins: settled.map(|settled| self.pinned.changes(settled)).unwrap_or_default(),
             settled_snapshot: self.checkpoints.snapshot_to_store(
                 now,

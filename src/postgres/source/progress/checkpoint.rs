@@ -16,6 +16,7 @@ use crate::postgres::store::OwnTransactions;
 use crate::postgres::table::Progress;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
 
 /// The least time between two snapshots that become pending.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +34,8 @@ pub struct WalSnapshot {
     /// The server's time when the snapshot was taken, as text. When a snapshot becomes pending without covering any new event, its own
     /// time is dropped, so that the time in the stored state advances only with events.
     pub at: Option<String>,
+    /// The server's time when the snapshot was taken, for comparison with stored deadlines. Unlike `at`, it is never dropped.
+    pub server_time: Timestamp,
 }
 
 /// The pending snapshot, and the counters that show whether a newer snapshot is worth storing.

@@ -136,7 +136,8 @@ pub async fn read_snapshot(
 ) -> Result<(WalSnapshot, bool), Failure> {
     let error_context = "reading the server's position";
     let sql = format!(
-        "SELECT {} AS progress, pg_current_wal_insert_lsn() AS wal_end, now()::text AS at, {condition} AS holds",
+        "SELECT {} AS progress, pg_current_wal_insert_lsn() AS wal_end, now()::text AS at, \
+         now() AS server_time, {condition} AS holds",
         Progress::CURRENT_SQL
     );
     let row: Option<SnapshotRow> = session.read(error_context, &sql, &[]).await?.pop();

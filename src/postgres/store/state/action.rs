@@ -59,14 +59,15 @@ impl State {
         }
     }
 
-    /// Whether a pinned table whose backfill cannot start yet is expected to get one, once an operator has repaired its publication
-    /// or its columns. The stream then holds the table's later rows back, so that they do not overtake the backfill.
+    /// Whether a pinned table whose backfill cannot start yet is expected to get one, once an operator has repaired its publication,
+    /// columns or grant. The stream then holds the table's later rows back, so that they do not overtake the backfill.
     ///
     /// That always requires an order column. The other requirements, which are no origin filter and the privilege to read all rows,
     /// are tested only once the publication covers the table.
-    pub fn awaits_backfill(source: &PostgresConfig, table: &Table) -> bool {
+    pub fn awaits_backfill(&self, source: &PostgresConfig, table: &Table) -> bool {
         let is_published = table.fingerprint.is_some();
-        let can_read_rows = source.origin == Origin::Any && table.may_select();
+        let expects_privilege = table.may_select() || self.awaits_grant(table);
+        let can_read_rows = source.origin == Origin::Any && expects_privilege;
         table.order_column.is_some() && (!is_published || can_read_rows)
     }
 

@@ -14,8 +14,8 @@
 //! if it can preserve the order of events (`Backfill`), or one that starts regardless (`Requested`).
 
 use super::{
-    Checkpoint, InheritedProgress, LossCause, Membership, Pin, ReceiptLoss, Repair, Source, State,
-    TableEntry,
+    Checkpoint, GrantWait, InheritedProgress, LossCause, Membership, Pin, ReceiptLoss, Repair,
+    Source, State, TableEntry,
 };
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::replication::quote::TableName;
@@ -153,7 +153,10 @@ impl State {
             let pin = if sabotage::active(Fault::TrustNewTables) {
                 None
             } else {
-                Some(Pin::new(Repair::Backfill, "it is new to the relay"))
+                let is_streamed = self.checkpoint.source == Source::Slot;
+                let may_wait = is_streamed && !table.is_named && table.lacks_only_grant();
+                let grant_wait = may_wait.then_some(GrantWait::Undecided);
+                Some(Pin { grant_wait, ..Pin::new(Repair::Backfill, "it is new to the relay") })
             };
             let entry = TableEntry::new(table, Progress::default(), pin);
             // If the relay stores receipts, the table gets the relay's receipt horizon. *Binding* stores the table's current columns and

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::{ClosedGap, Deployment, Exemption, ReceiptPeriod, TableHorizon};
+use super::{ClosedGap, Deployment, Exemption, GrantWait, ReceiptPeriod, TableHorizon};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Leftovers, Progress, ShardKey, StatusColumn, Table};
@@ -143,6 +143,9 @@ pub struct Pin {
     /// instead of this table's progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<InheritedProgress>,
+    /// Is set while the stream may wait for the `SELECT` privilege on a new table that matches a pattern.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grant_wait: Option<GrantWait>,
 }
 
 /// Maps a partition's OID to the progress at which it left its parent, or to `None` while the parent's progress holds for it.
@@ -266,6 +269,7 @@ impl Pin {
             selections: Vec::new(),
             target: None,
             inherited: Vec::new(),
+            grant_wait: None,
         }
     }
 }

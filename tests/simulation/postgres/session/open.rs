@@ -49,7 +49,7 @@ impl<'a, 'h> Session<'a, 'h> {
             .includes_table(TableId::Orders, tables[TableId::Orders as usize])
             && tables.iter().all(|table| !table.lacks_column);
         let passes_preflight = settings.is_covered(tables) || (settings.polls && is_readable);
-        if !passes_preflight {
+        if !passes_preflight || tables[TableId::Orders as usize].lacks_grant {
             return None;
         }
 

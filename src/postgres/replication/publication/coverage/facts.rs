@@ -34,6 +34,9 @@ pub(super) struct RelationFacts {
     publishes_generated: bool,
     /// The tables that a publication of all tables excludes, from PostgreSQL 19 on.
     exceptions: Vec<ExcludedTable>,
+    /// The `GRANT` statements that the connected role needs before it can read the table at all.
+    #[serde(default)]
+    missing_grants: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -102,6 +105,7 @@ impl RelationFacts {
             without_replica_identity: without_identity.map(|node| node.name.clone()).collect(),
             partitions: self.partitions().map(|node| node.name.clone()).collect(),
             include_clause: family.has_all_tables().then(|| self.include_clause()),
+            missing_grants: self.missing_grants.clone(),
         }
     }
 

@@ -4,6 +4,13 @@ SELECT wanted.index - 1 AS index,
        CASE WHEN class.oid <> wanted.root THEN json_build_object(
            'schema', (SELECT nspname FROM pg_namespace WHERE oid = class.relnamespace), 'table', class.relname) END AS child,
        ($family$) AS family,
+       -- An inheritance child is read through its parent, and needs no privileges.
+       array_remove(ARRAY[
+           CASE WHEN class.oid = wanted.root AND NOT has_schema_privilege(class.relnamespace, 'USAGE')
+                THEN format('GRANT USAGE ON SCHEMA %s TO %I', class.relnamespace::regnamespace, current_user) END,
+           CASE WHEN class.oid = wanted.root AND NOT has_any_column_privilege(class.oid, 'SELECT')
+                THEN format('GRANT SELECT ON %s.%I TO %I', class.relnamespace::regnamespace, class.relname, current_user) END],
+           NULL) AS missing_grants,
        ARRAY(
            SELECT facts FROM unnest(CASE WHEN class.relkind = 'p' THEN tree.members ELSE ARRAY[class.oid] END) AS member
            CROSS JOIN LATERAL (

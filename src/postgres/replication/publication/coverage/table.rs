@@ -30,6 +30,8 @@ pub(super) struct TableCoverage {
     /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is `Some` exactly for a
     /// publication `FOR ALL TABLES`.
     pub(super) include_clause: Option<String>,
+    /// The `GRANT` statements that the connected role needs before it can read the table at all.
+    pub(super) missing_grants: Vec<String>,
 }
 
 impl TableCoverage {
@@ -58,20 +60,20 @@ impl TableCoverage {
             (problem, format!("`ALTER TABLE {} SET LOGGED`", partition.sql()))
         } else if self.is_unlisted() {
             let problem = format!("is not in publication `{publication}`");
-            (problem, alter_publication_fix(publication, &format!("ADD TABLE {table}")))
+            (problem, self.publish_fix(publication, &format!("ADD TABLE {table}")))
         } else if !self.is_published && self.publishes_partitions {
             // The relay cannot rely on partition names: once a partition is dropped, the catalogs no longer say which table it was part of.
             let problem = format!(
                 "is partitioned and publication `{publication}` has `publish_via_partition_root` \
                  off, so its rows would be published under the partition names"
             );
-            (problem, alter_publication_fix(publication, "SET (publish_via_partition_root = true)"))
+            (problem, self.publish_fix(publication, "SET (publish_via_partition_root = true)"))
         } else if !self.is_published {
             // The only remaining case is a publication `FOR ALL TABLES` that names this table in its `EXCEPT` list.
             let include = self.include_clause.as_deref().unwrap_or_default();
             (
                 format!("is excluded from publication `{publication}`"),
-                alter_publication_fix(publication, include),
+                self.publish_fix(publication, include),
             )
         } else if !omitted_columns.is_empty() {
             let problem =
@@ -96,6 +98,17 @@ impl TableCoverage {
             return None;
         };
         Some(omission)
+    }
+
+    /// Returns the fix that publishes the table with this `clause` of `ALTER PUBLICATION`. Any missing grants are part of the
+    /// same transaction, so that the relay can backfill the table before it streams newer rows.
+    fn publish_fix(&self, publication: &str, clause: &str) -> String {
+        if self.missing_grants.is_empty() {
+            return alter_publication_fix(publication, clause);
+        }
+        let publication = escape_identifier(publication);
+        let grants = self.missing_grants.join("; ");
+        format!("`BEGIN; ALTER PUBLICATION {publication} {clause}; {grants}; COMMIT`")
     }
 
     /// Returns the fix that adds `columns` to the table's column list, and keeps its row filter.

@@ -1,0 +1,95 @@
+//! Decides whether the stream waits for the `SELECT` privilege that a table's backfill lacks.
+//!
+//! Waiting keeps later rows from overtaking the gap, but it stops the whole stream. The relay therefore waits only for a
+//! grant that it can expect:
+//!
+//! - A table that is configured by name waits indefinitely, because no relay starts without that privilege.
+//! - A table that matches a pattern may stream without it. It waits only while its pin has a [`GrantWait`].
+
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::timestamp::Timestamp;
+
+const MAX_GRANT_WAIT_MICROS: i64 = 5 * 60 * 1_000_000;
+
+/// The wait of a new table that matches a pattern. It is stored, so that a restart neither ends nor extends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GrantWait {
+    /// Whether the table waits is decided once the publication covers it.
+    Undecided,
+    /// The table waits until the server's clock reaches this time.
+    Until(Timestamp),
+}
+
+impl State {
+    /// Whether a pinned table lacks a grant for which the stream should wait.
+    pub fn awaits_grant(&self, table: &Table) -> bool {
+        table.lacks_only_grant() && (table.is_named || self.grant_wait(table).is_some())
+    }
+
+    /// Starts and ends the waits of the tables that match a pattern. `now` is the server's time.
+    pub fn update_grant_waits(&mut self, catalog: &Catalog, now: Timestamp) {
+        for table in catalog.tables.values() {
+            let is_published = table.fingerprint.is_some();
+            let next_wait = match self.grant_wait(table) {
+                Some(GrantWait::Undecided) if is_published => {
+                    // The slot has all rows of a table that was published from its creation, so there is no gap to overtake.
+                    let should_wait = table.is_published_late && self.expects_grants(catalog);
+                    should_wait.then_some(GrantWait::Until(now.plus_micros(MAX_GRANT_WAIT_MICROS)))
+                }
+                Some(GrantWait::Until(deadline)) if now >= deadline => None,
+                _ => continue,
+            };
+            self.edit_pin(table.oid, |pin| pin.grant_wait = next_wait);
+        }
+    }
+
+    /// Whether this deployment lets the relay read its tables: some table is readable, and none streams without being so.
+    /// A deployment that never grants on its new tables therefore waits once at most.
+    fn expects_grants(&self, catalog: &Catalog) -> bool {
+        let tables = &catalog.tables;
+        tables.values().any(|table| table.may_select())
+            && tables.values().all(|table| table.may_select() || self.awaits_grant(table))
+    }
+
+    fn grant_wait(&self, table: &Table) -> Option<GrantWait> {
+        self.pin_of(table.oid)?.grant_wait
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::config::Config;
+
+    #[test]
+    fn a_wait_ends_at_its_deadline_and_does_not_start_again() {
+        let text = "source: {postgres: {url: unused, slot: orders, tables: ['public.tenant_*']}}";
+        let config = Config::parse(text, /* file */ None, /* env */ &|_| None).unwrap();
+        let source = config.source.postgres().unwrap();
+        let mut catalog = Catalog::of([]);
+        for (oid, is_granted) in [(1, true), (2, false)] {
+            let description = json!({
+                "oid": oid, "name": {"schema": "public", "table": format!("tenant_{oid}")}, "members": [oid],
+                "is_configured": true, "is_partitioned": false, "is_granted": is_granted, "hides_rows": false,
+                "is_published_late": true, "columns": [], "unordered_sequences": [],
+            });
+            catalog.add(source, &description.to_string()).unwrap();
+        }
+        for table in catalog.tables.values_mut() {
+            std::sync::Arc::make_mut(table).fingerprint = Some("published".to_owned());
+        }
+
+        let mut state = State::default();
+        for (seconds, waits) in [(0, true), (299, true), (300, false), (301, false)] {
+            state.reconcile(source, &catalog);
+            state.update_grant_waits(&catalog, Timestamp::from_micros(seconds * 1_000_000));
+            assert_eq!(state.awaits_grant(catalog.get(2).unwrap()), waits, "after {seconds} s");
+        }
+    }
+}
