@@ -142,7 +142,9 @@ pub use schema::SchemaConfig;
 pub use shard::{MAX_SHARDS, Shard, Sharding};
 pub use sink::{KafkaConfig, SinkConfig};
 pub use source::{SizeLimits, SourceConfig};
-pub use table::{ColumnConfig, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig};
+pub use table::{
+    ColumnConfig, FormerColumns, MarkConfig, OnOperation, Operation, RetentionConfig, TableConfig,
+};
 pub use table_pattern::TablePattern;
 pub use target::TargetConfig;
 pub use template::{Filter, TemplatePart, TemplateText};

@@ -10,6 +10,7 @@
 //! - `change` defines what a source reports besides row values: transactions, columns and logical messages.
 //! - `place` locates one event in its source's stream, and `position` is a point in that stream that can be confirmed.
 //! - `created` finds and parses a row's creation time. [`time_micros`] parses the text of a timestamp into microseconds.
+//! - `binding` says which column a configured name means after a migration.
 //! - `shape` builds a [`Shape`] by assigning the roles to a table's columns.
 //! - `declaration` has a column's details from the catalog, such as `NOT NULL` and its default.
 //! - `tuple` encodes and reads a row's values.
@@ -20,6 +21,7 @@
 mod change;
 mod place;
 mod position;
+mod binding;
 mod created;
 mod shape;
 mod declaration;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use binding::{Binding, ColumnBindings, ColumnHold, MISSING_COLUMN_CODE};
 pub use change::{Column, LogicalMessage, Transaction};
 pub use created::{parse_timestamp_micros as time_micros, receipt_time_column};
 pub use declaration::Declaration;
@@ -75,7 +78,7 @@ impl Role {
     }
 
     /// Returns whether every outbox table must provide this role.
-    const fn is_required(self) -> bool {
+    pub const fn is_required(self) -> bool {
         matches!(self, Self::Id | Self::Payload)
     }
 }
@@ -112,6 +115,8 @@ pub struct Shape {
     pub receipt_time: Option<usize>,
     /// The catalog's details for each of `columns`, such as its default. It is empty if the catalog was not consulted.
     pub declarations: Vec<Declaration>,
+    /// How the configured names relate to `columns`, if a migration has changed those.
+    pub bindings: ColumnBindings,
 }
 
 impl Shape {
@@ -130,9 +135,9 @@ impl Shape {
         self.columns.iter().position(|column| column.type_oid == type_oid)
     }
 
-    /// Returns the index of the column with exactly this name.
+    /// Returns the index of the column that the configuration means by `name`, even if it has been renamed.
     pub fn column_index(&self, name: &str) -> Option<usize> {
-        self.columns.iter().position(|column| column.name == name)
+        self.bindings.find(&self.columns, name)?.column_index()
     }
 }
 

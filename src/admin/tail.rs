@@ -10,12 +10,13 @@ use tokio::sync::mpsc;
 use super::replication;
 use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::postgres::backend::{PostgresSource, UncomparedTables};
-use crate::postgres::client::Settings;
+use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight::{PreflightPurpose, preflight};
 use crate::postgres::source::preview::Preview;
 use crate::postgres::source::wal::{Subscription, Wal};
 use crate::postgres::store::StateFormat;
 use crate::postgres::store::budget::SlotBudget;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
@@ -79,6 +80,9 @@ async fn stream_from_temporary_slot(
         return Err(failure);
     }
 
+    let session = client::connect(&settings, "pgoutbox tail").await?;
+    let catalog = Catalog::read(&session, &config.source, /* known */ Vec::new()).await?;
+
     // The fields with default values matter only to a relay that has stored state or earlier sessions.
     let subscription = Subscription {
         budget: SlotBudget::default(),
@@ -88,6 +92,7 @@ async fn stream_from_temporary_slot(
         slot_to_copy,
         // These are the columns of each table that must stay published.
         required_columns: report.required_columns,
+        catalog: catalog.into(),
         table_names: Default::default(),
         // This maps each partition to its outbox table.
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),

@@ -410,10 +410,15 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         let slots = [slot.to_owned()];
         let config = &row.table.config;
         // Read the receipt key and the `xmin` of the row that the parked event came from, and compare them with those of `row`.
-        // The closure supplies the table's configuration, which names the creation time column for that key.
-        let stored =
-            parked::stored_identities(&self.session, &slots, Some(&[place]), |_| Some(config))
-                .await?;
+        // The closures supply the table's configuration and description, which name the creation time column for that key.
+        let stored = parked::stored_identities(
+            &self.session,
+            &slots,
+            Some(&[place]),
+            |_| Some(config),
+            |_| Some(&*row.table),
+        )
+        .await?;
         Ok(stored.iter().any(|it| row.receipt_query().matches(it.key, it.xmin)))
     }
 

@@ -4,13 +4,14 @@
 //! `read_or` takes a key, its default as YAML, and a parser. `need` returns a key's field, or fails if it is missing.
 //! `choice` takes pairs of an allowed word and the value to return for it. `MIB`, `PIB` and `EIB` are 1 MiB, 1 PiB and 1 EiB in bytes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::field::{EIB, Field, Fields, MIB, PIB, parse_boolean};
 use super::password::parse_password_or_iam;
 use super::{
-    ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, SizeLimits, TableConfig,
-    TablePattern, TrialSource, logical, shard, table,
+    ConfigError, LogicalConfig, PasswordSource, RouteConfig, Secret, Sharding, SizeLimits,
+    TableConfig, TablePattern, TrialSource, logical, shard, table,
 };
 
 /// The upper limit of the setting `gather`, which is how long the WAL reader pauses to let a batch of events accumulate. The pause must
@@ -90,8 +91,12 @@ pub struct PostgresConfig {
     /// Whether the relay must also look up each column's declaration in PostgreSQL's catalog. Routes that imitate Kafka Connect's
     /// converters need it to choose the column's encoding.
     pub needs_declarations: bool,
+    /// A copy of the routes, from which the backend learns which columns it must follow through migrations.
+    pub routes: Arc<[RouteConfig]>,
     /// How a trial or `pgoutbox tail` reads the source. It is `None` for a relay with a configuration file.
     pub trial: Option<TrialSource>,
+    /// The configured `slot` of a reader that does not use it, such as `pgoutbox tail`. The reader still needs that relay's column history.
+    pub observed_slot: Option<String>,
 }
 
 /// How the relay reads events.
@@ -172,9 +177,11 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
     let sharding = shard::parse_for_postgres(&fields)?;
     let fixed_batch_delay = fields.read_or("gather", "auto", parse_batch_delay)?;
     let source = PostgresConfig {
-        // `config::root` sets this once it has parsed the routes.
+        // `config::root` sets these two once it has parsed the routes.
         needs_declarations: false,
+        routes: Arc::default(),
         trial: None,
+        observed_slot: None,
         // The configured names are kept, because each shard's slot and publication are derived from them.
         sharding: Sharding { set_name: slot.clone(), publication: publication.clone(), ..sharding },
         url: fields
@@ -291,7 +298,7 @@ impl PostgresConfig {
             TrialSource::Preview(_) => SourceMode::Table,
             TrialSource::Ordinary | TrialSource::CopyOfSlot(_) => SourceMode::Wal,
         };
-        source.slot = None;
+        source.observed_slot = source.slot.take().or(source.observed_slot);
         source.sharding.set_name = None;
         source.trial = Some(trial);
         source

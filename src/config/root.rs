@@ -101,6 +101,7 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
             // the source must look the declarations up.
             source.needs_declarations =
                 config.routes.iter().any(|route| route.message.converters.is_used());
+            source.routes = config.routes.as_slice().into();
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {

@@ -18,9 +18,10 @@ use crate::primitives::unit::parse_duration;
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
 
 /// The keys that one entry of `tables` may have.
-const KEYS: [&str; 9] = [
+const KEYS: [&str; 10] = [
     "table",
     "columns",
+    "former_columns",
     "order_by",
     "mark",
     "retention",
@@ -40,6 +41,7 @@ pub struct TableConfig {
     pub table: String,
     /// The column or constant for each role that the configuration assigns explicitly, keyed by a name in [`ROLES`].
     pub columns: BTreeMap<String, ColumnConfig>,
+    pub former_columns: FormerColumns,
     /// The columns of the ordering key. If this is empty, the key is the aggregate type and the aggregate ID.
     pub order_by: Vec<String>,
     /// The status column, if one is configured.
@@ -51,6 +53,9 @@ pub struct TableConfig {
     /// The settings `on_update`, `on_delete` and `on_truncate`, in that order.
     pub on: [OnOperation; 3],
 }
+
+/// Maps a column's name to the column that supplies its value in the rows that lack it, or to `None` if it is NULL there.
+pub type FormerColumns = BTreeMap<String, Option<String>>;
 
 /// The status column, which the relay sets once a row's event is delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +142,7 @@ impl Default for TableConfig {
             schema: "public".to_owned(),
             table: "outbox".to_owned(),
             columns: BTreeMap::new(),
+            former_columns: FormerColumns::new(),
             order_by: Vec::new(),
             mark: None,
             retention: None,
@@ -190,6 +196,7 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
     let fields = item.map_with_keys(&KEYS)?;
     let ([schema, table], has_wildcards) = parse_qualified_name(fields.need("table")?)?;
     let columns = fields.read("columns", parse_columns)?.unwrap_or_default();
+    let former_columns = fields.read("former_columns", parse_former_columns)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();
 
     let mark = fields.read("mark", parse_status_column)?;
@@ -207,7 +214,17 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
     let retention = fields.read("retention", parse_retention)?;
     // `parse_schedule` returns `None` for `schedule: false`, which means the same as a missing key.
     let schedule = fields.read("schedule", |it| parse_schedule(it, &schema, &table))?.flatten();
-    let table = TableConfig { schema, table, columns, order_by, mark, retention, schedule, on };
+    let table = TableConfig {
+        schema,
+        table,
+        columns,
+        former_columns,
+        order_by,
+        mark,
+        retention,
+        schedule,
+        on,
+    };
     if let Some(field) = fields.get("retention")
         && table.policy_for(Operation::Delete) != OnOperation::Ignore
     {
@@ -286,6 +303,15 @@ pub(super) fn parse_columns(
         columns.insert(role.to_owned(), source);
     }
     Ok(columns)
+}
+
+fn parse_former_columns(field: &Field<'_>) -> Result<FormerColumns, ConfigError> {
+    let mut former_columns = FormerColumns::new();
+    for (name, former) in field.map_entries()? {
+        let former_name = if former.is_null() { None } else { Some(former.non_empty_text()?) };
+        former_columns.insert(name.to_owned(), former_name);
+    }
+    Ok(former_columns)
 }
 
 /// Parses `schema.table`. Returns the two names, and for each of them whether it contains a wildcard.

@@ -2,7 +2,7 @@
 
 use time::{Date, Month, Time};
 
-use super::{Column, OutboxEvent, Value, types};
+use super::{Column, ColumnBindings, OutboxEvent, Value, types};
 use crate::config::TableConfig;
 use crate::primitives::timestamp::Timestamp;
 
@@ -13,28 +13,35 @@ const CREATED_AT: &str = "created_at";
 const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 
 /// Returns the index of the column `created_at`, if it exists and is a timestamp.
-pub(super) fn created_at_column(columns: &[Column]) -> Option<usize> {
-    find_timestamp_column(columns, CREATED_AT)
+pub(super) fn created_at_column(columns: &[Column], bindings: &ColumnBindings) -> Option<usize> {
+    find_timestamp_column(columns, bindings, CREATED_AT)
 }
 
 /// Returns the index of the timestamp column that receipts store to tell rows with the same ID apart.
 ///
 /// That is `created_at`, or else the column by which retention measures a row's age. The status column does not qualify,
 /// because the relay itself changes it.
-pub fn receipt_time_column(config: &TableConfig, columns: &[Column]) -> Option<usize> {
-    created_at_column(columns).or_else(|| {
+pub fn receipt_time_column(
+    config: &TableConfig,
+    columns: &[Column],
+    bindings: &ColumnBindings,
+) -> Option<usize> {
+    created_at_column(columns, bindings).or_else(|| {
         let name = config.retention.as_ref()?.column.as_ref()?;
-        let index = find_timestamp_column(columns, name)?;
+        let index = find_timestamp_column(columns, bindings, name)?;
         // `mark` is the setting that names the table's status column.
         let is_status_column = config.mark.as_ref().is_some_and(|status| status.column == *name);
         if is_status_column { None } else { Some(index) }
     })
 }
 
-fn find_timestamp_column(columns: &[Column], name: &str) -> Option<usize> {
-    columns
-        .iter()
-        .position(|column| column.name == name && TIMESTAMP_TYPES.contains(&column.type_oid))
+fn find_timestamp_column(
+    columns: &[Column],
+    bindings: &ColumnBindings,
+    name: &str,
+) -> Option<usize> {
+    let index = bindings.find(columns, name)?.column_index()?;
+    TIMESTAMP_TYPES.contains(&columns.get(index)?.type_oid).then_some(index)
 }
 
 impl OutboxEvent {
@@ -127,7 +134,10 @@ mod tests {
     #[test]
     fn created_at_is_ignored_unless_it_is_a_timestamp() {
         let column_of = |type_oid| [Column { name: CREATED_AT.to_owned(), type_oid }];
-        assert_eq!(created_at_column(&column_of(types::TIMESTAMPTZ)), Some(0));
-        assert_eq!(created_at_column(&column_of(types::TEXT)), None);
+        assert_eq!(
+            created_at_column(&column_of(types::TIMESTAMPTZ), &ColumnBindings::default()),
+            Some(0)
+        );
+        assert_eq!(created_at_column(&column_of(types::TEXT), &ColumnBindings::default()), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Column, Role, RoleSource, Shape};
+use super::{Binding, Column, ColumnBindings, Role, RoleSource, Shape};
 use crate::config::{ColumnConfig, TableConfig, did_you_mean, most_similar};
 use crate::primitives::failure::Failure;
 
@@ -15,46 +15,78 @@ impl Shape {
     /// before their column was added. A route that uses such a role decides whether that is an error.
     pub fn resolve(config: &TableConfig, columns: Vec<Column>) -> Result<Self, Failure> {
         let shape = Self::resolve_lenient(config, columns);
-        for (role, source) in Role::ALL.into_iter().zip(&shape.roles) {
+        shape.check_required_roles(config)?;
+        Ok(shape)
+    }
+
+    /// Fails if there is no column for `id` or `payload`.
+    pub fn check_required_roles(&self, config: &TableConfig) -> Result<(), Failure> {
+        for (role, source) in Role::ALL.into_iter().zip(&self.roles) {
             if role.is_required() && *source == RoleSource::Missing {
-                return Err(missing_column_failure(config, role, &shape.columns));
+                return Err(match &self.bindings.hold {
+                    Some(hold) => hold.to_failure(),
+                    None => missing_column_failure(config, role, &self.columns),
+                });
             }
         }
-        Ok(shape)
+        Ok(())
     }
 
     /// Builds the shape like [`Shape::resolve`], but does not check that the required roles have columns.
     pub fn resolve_lenient(config: &TableConfig, columns: Vec<Column>) -> Self {
+        Self::with_bindings(config, columns, ColumnBindings::default())
+    }
+
+    /// Builds the shape like [`Shape::resolve_lenient`], for columns that may no longer have their configured names.
+    pub fn with_bindings(
+        config: &TableConfig,
+        columns: Vec<Column>,
+        bindings: ColumnBindings,
+    ) -> Self {
         let source_of_role = |role: Role| match config.columns.get(role.name()) {
             // The configuration can give a role a fixed value, the name of a column, or `null` for a value that is always NULL.
             Some(ColumnConfig::Value(value)) => {
                 RoleSource::Literal(Bytes::copy_from_slice(value.as_bytes()))
             }
-            Some(ColumnConfig::Name(name)) => find_role_column(&columns, &[name]),
+            Some(ColumnConfig::Name(name)) => find_role_column(&columns, &bindings, &[name]),
             Some(ColumnConfig::Null) => RoleSource::Null,
-            None => find_role_column(&columns, &role.default_columns()),
+            None => find_role_column(&columns, &bindings, &role.default_columns()),
         };
         let roles = Role::ALL.map(source_of_role);
 
         // This is the index of the column `created_at`, if the table has a timestamp column of that name.
-        let created_at = super::created::created_at_column(&columns);
+        let created_at = super::created::created_at_column(&columns, &bindings);
         // This is the timestamp column, usually `created_at`, whose value is copied into an event's receipt to distinguish
         // rows with the same ID.
-        let receipt_time = super::receipt_time_column(config, &columns);
+        let receipt_time = super::receipt_time_column(config, &columns, &bindings);
         let schema = config.schema.clone();
         let table = config.table.clone();
         // A declaration has a column's details from the catalog, such as its default and `NOT NULL`. This function does not
         // read the catalog, so it leaves the list empty for the caller to fill in.
-        Self { schema, table, columns, roles, created_at, receipt_time, declarations: Vec::new() }
+        Self {
+            schema,
+            table,
+            columns,
+            roles,
+            created_at,
+            receipt_time,
+            declarations: Vec::new(),
+            bindings,
+        }
     }
 }
 
 /// Returns the column for the first of `names` that exists, or `RoleSource::Missing` if none does.
-fn find_role_column(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
-    names
-        .iter()
-        .find_map(|name| columns.iter().position(|column| column.name == name.as_ref()))
-        .map_or(RoleSource::Missing, RoleSource::Column)
+fn find_role_column(
+    columns: &[Column],
+    bindings: &ColumnBindings,
+    names: &[impl AsRef<str>],
+) -> RoleSource {
+    match names.iter().find_map(|name| bindings.find(columns, name.as_ref())) {
+        Some(Binding::Column(index)) => RoleSource::Column(index),
+        Some(Binding::Null) => RoleSource::Null,
+        None => RoleSource::Missing,
+    }
 }
 
 /// Builds the failure for a table without a column for the required `role`. It suggests a column with a similar name.

@@ -142,7 +142,7 @@ impl Preflight {
         // `Table` is the polling mode, which needs no slot or publication.
         if mode == SourceMode::Table {
             polling::check(context, router, self).await?;
-            self.check_payload_columns(context).await?;
+            self.check_columns(context, purpose).await?;
             return self.check_stored_state(context, purpose).await;
         }
 
@@ -152,12 +152,16 @@ impl Preflight {
         }
         self.findings
             .extend(server::check_replication_settings(context, self.slot.as_ref()).await?);
-        self.check_payload_columns(context).await?;
+        self.check_columns(context, purpose).await?;
         self.check_stored_state(context, purpose).await
     }
 
-    /// Warns about payload columns that refer to large objects.
-    async fn check_payload_columns(&mut self, context: &Context<'_>) -> Result<(), Failure> {
+    /// Reports the configured columns that a migration has renamed or removed, and payload columns that refer to large objects.
+    async fn check_columns(
+        &mut self,
+        context: &Context<'_>,
+        purpose: PreflightPurpose,
+    ) -> Result<(), Failure> {
         let catalog = match &self.view {
             Some(view) => &view.catalog,
             None => {
@@ -166,6 +170,25 @@ impl Preflight {
             }
         };
         self.findings.extend(large_object::check_payload_columns(catalog));
+
+        let severity_of_hold =
+            if purpose == PreflightPurpose::Validate { Level::Error } else { Level::Warning };
+        let mut has_warned_of_pattern = false;
+        for table in catalog.tables.values() {
+            let finding = |failure: &Failure, severity| Finding {
+                severity,
+                ..Finding::from_failure("columns", failure)
+            };
+            if let Some(hold) = &table.shape.bindings.hold {
+                self.findings.push(finding(&hold.to_failure(), severity_of_hold));
+            } else if table.is_named || !has_warned_of_pattern {
+                // A migration renames the column in every tenant's table, so one of them serves as an example.
+                for warning in table.resolver.outdated_names() {
+                    self.findings.push(finding(&warning, Level::Warning));
+                    has_warned_of_pattern = has_warned_of_pattern || !table.is_named;
+                }
+            }
+        }
         Ok(())
     }
 

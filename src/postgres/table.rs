@@ -11,6 +11,7 @@
 //! | Item | Purpose |
 //! |---|---|
 //! | [`Progress`] | Defines which rows are processed |
+//! | [`ColumnHistory`] | Follows the columns through renames and other migrations |
 //! | [`Baseline`] | Keeps processed rows from being sent again if their `xid` column is NULL or was restored from another server |
 //! | [`OtherStatus`] | Finds the rows whose status column has neither of its two configured values, `unsent` and `sent` |
 //! | [`Leftovers`] | Records such rows, which the relay has never sent, so that marking and retention spare them |
@@ -35,6 +36,7 @@ mod leftovers;
 mod sequence;
 mod ordering_key;
 mod shard_key;
+mod history;
 mod catalog;
 pub mod page;
 mod digest;
@@ -49,6 +51,8 @@ pub use self::baseline::Baseline;
 pub use self::catalog::Catalog;
 use self::column::TableColumn;
 pub use self::digest::{Digests, digest, digest_columns};
+pub use self::history::ColumnHistory;
+use self::history::ColumnResolver;
 pub use self::index::Index;
 pub use self::leftovers::Leftovers;
 pub use self::ordering_key::{key_part_sql, output_text};
@@ -62,7 +66,7 @@ pub use self::snapshot::PgSnapshot;
 pub use self::statements::mark_grant_sql;
 pub use self::status_column::StatusColumn;
 use crate::config::TableConfig;
-use crate::outbox::{Shape, types};
+use crate::outbox::{MISSING_COLUMN_CODE, Shape, types};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -72,7 +76,10 @@ use crate::primitives::failure::Failure;
 pub struct Table {
     pub oid: u32,
     pub name: TableName,
+    /// The table's settings, in which the status and retention columns have their current names.
     pub config: TableConfig,
+    /// Relates the configured names, and the columns of older rows, to the current columns.
+    pub resolver: Arc<ColumnResolver>,
     /// Whether the configuration lists the table by name, rather than through a pattern.
     pub is_named: bool,
     /// The column layout. It may lack required roles; see [`Table::check_shape`].
@@ -115,7 +122,10 @@ pub struct Table {
 impl Table {
     /// Fails if events cannot be built from the table's columns, or if its rows cannot be assigned to shards.
     pub fn check_shape(&self) -> Result<(), Failure> {
-        Shape::resolve(&self.config, self.shape.columns.clone())?;
+        if let Some(hold) = &self.shape.bindings.hold {
+            return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
+        }
+        self.shape.check_required_roles(&self.config)?;
         if let Some(Err(failure)) = &self.shard_key {
             return Err(failure.clone());
         }

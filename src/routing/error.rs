@@ -3,7 +3,7 @@
 
 use super::row::{describe_origin, table_name};
 use crate::config::NameRules;
-use crate::outbox::Shape;
+use crate::outbox::{MISSING_COLUMN_CODE, Shape};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 
@@ -165,7 +165,7 @@ impl RoutingError {
                 return schema_failure(shape, part, schema_kind, rejection);
             }
             Self::MissingColumn(column) => {
-                return ("missing_column", missing_column_failure(shape, column));
+                return (MISSING_COLUMN_CODE, missing_column_failure(shape, column));
             }
         };
 

@@ -73,7 +73,7 @@ impl MessageBuilder {
         let template = config.payload.clone().unwrap_or_else(default_template);
         let payload =
             template.parts.first().map(|part| ValueSource::from_template_part(part, shape));
-        let payload = payload.unwrap_or(ValueSource::Null(Role::Payload));
+        let payload = payload.unwrap_or_else(|| ValueSource::Null(Role::Payload.name().into()));
         // A converter encodes the JSON of the `value` setting or, without that setting, the payload alone.
         let value = config.value.clone().unwrap_or(JsonConfig::Value(template));
         let content = match &payload {

@@ -34,7 +34,7 @@ use crate::config::{
     ColumnConfig, Config, ConfigError, Location, OnUnmatched, RejectionPolicy, RouteConfig,
     SourceConfig, TableConfig, TimestampConfig, did_you_mean, most_similar,
 };
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction};
+use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Role, RoleSource, Shape, Transaction};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
 use crate::schema::ProvisionalVerdict;
@@ -76,9 +76,9 @@ pub struct Undeliverable {
     pub destination: String,
     /// The hash of the event's ordering key, if it has a readable one. The later events of that key must not overtake it.
     pub ordering_key: Option<u64>,
-    /// Whether this is a logical message whose content cannot be read. Its ordering key is unknown, so it could be that of
-    /// any other message with the same prefix.
-    pub is_unreadable_message: bool,
+    /// Whether the event could belong to any key of its table or message prefix. That is so for a logical message whose content
+    /// cannot be read, and for a row whose columns are uncertain after a migration.
+    pub has_unknown_key: bool,
     /// This is set if the loaded schema versions reject the event, but the registry may have a newer one that accepts it. The
     /// core uses it to have the versions fetched again before it treats the rejection as final.
     pub provisional: Option<ProvisionalVerdict>,
@@ -122,6 +122,22 @@ impl Router {
 
     /// Finds the first route that matches `event`, and builds its message.
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
+        // Not even the route of such a row is known, so it must not be dropped or sent to a dead-letter destination.
+        if let Some(hold) = &event.shape.bindings.hold {
+            return Routed::Undeliverable(Undeliverable {
+                id: String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned(),
+                reason: hold.to_failure(),
+                code: MISSING_COLUMN_CODE,
+                route: None,
+                sink: None,
+                destination: String::new(),
+                ordering_key: None,
+                has_unknown_key: true,
+                provisional: None,
+                event,
+            });
+        }
+
         let mut plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
         let name_cache = &mut self.name_cache;
         let max_size = self.source.limits().max_event_size;
@@ -223,20 +239,22 @@ impl Router {
             destination,
             // A dead letter has been set aside, so the later events of its key do not wait for it.
             ordering_key: None,
-            is_unreadable_message: false,
+            has_unknown_key: false,
             provisional: None,
         })
     }
 
     /// Returns the values that form the event's ordering key, with `None` for a NULL. Returns `None` if the event has no key.
     ///
-    /// A logical message with unreadable content could belong to any key of its prefix. It gives an empty list, which stands
-    /// for all of those keys.
+    /// An event with an [unknown key](Undeliverable::has_unknown_key) gives an empty list, which stands for all keys.
     pub fn key_parts(
         &mut self,
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<Vec<Option<Bytes>>> {
+        if event.shape.bindings.hold.is_some() {
+            return Some(Vec::new());
+        }
         let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
         let parts = plan.ordering.part_values(&Row::new(event, transaction)).unwrap_or_default();
         if parts.is_none() && is_unreadable_message(&event.shape) {
@@ -281,7 +299,8 @@ impl Router {
             // A role that is set to a constant or to `null` needs no column.
             ColumnConfig::Value(_) | ColumnConfig::Null => None,
         });
-        let missing_for_roles = role_columns.filter(|(name, _)| shape.column_index(name).is_none());
+        let missing_for_roles =
+            role_columns.filter(|(name, _)| shape.bindings.find(&shape.columns, name).is_none());
         let is_missing =
             |name: &str| matches!(ValueSource::resolve(name, shape), ValueSource::Missing(_));
         let missing_for_routing = self.needed_names(shape).filter(|(name, _)| is_missing(name));
@@ -436,7 +455,7 @@ fn undeliverable(
         sink: route.map(|route| route.sink),
         destination: destination.as_ref().map(Destination::name).unwrap_or_default().into(),
         ordering_key,
-        is_unreadable_message: ordering_key.is_none() && is_unreadable_message(shape),
+        has_unknown_key: ordering_key.is_none() && is_unreadable_message(shape),
         provisional: error.provisional_verdict(),
         event,
     })

@@ -22,7 +22,9 @@ use smallvec::SmallVec;
 use super::error::RoutingError;
 use super::{filter, member};
 use crate::config::{Filter, TemplatePart};
-use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types};
+use crate::outbox::{
+    Binding, OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pairs, types,
+};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::parse_hex;
 
@@ -40,8 +42,8 @@ pub(super) enum ValueSource {
     JsonMember(usize, Vec<String>),
     /// The literal text in a template, or a role's fixed value from the configuration.
     Constant(Bytes),
-    /// A role that the configuration sets to `null`.
-    Null(Role),
+    /// The role or former column of this name, which the configuration sets to `null`.
+    Null(String),
     /// `${@table}`, the qualified name of the row's table.
     Table,
     /// `${@lsn}`, the LSN of the row's commit.
@@ -83,18 +85,19 @@ impl ValueSource {
     /// never a role.
     pub(super) fn resolve(name: &str, shape: &Shape) -> Self {
         let role = Role::ALL.into_iter().find(|role| role.name() == name);
-        let quoted_column = || shape.column_index(name.strip_prefix('"')?.strip_suffix('"')?);
+        let find = |name: &str| shape.bindings.find(&shape.columns, name);
+        let quoted_column = || find(name.strip_prefix('"')?.strip_suffix('"')?);
         match role.map(|role| (role, shape.role(role))) {
             Some((_, RoleSource::Column(index))) => Self::from_column_index(*index, shape),
             Some((_, RoleSource::Literal(value))) => Self::Constant(value.clone()),
-            Some((role, RoleSource::Null)) => Self::Null(role),
-            Some((_, RoleSource::Missing)) | None => {
-                match shape.column_index(name).or_else(quoted_column) {
-                    Some(index) => Self::from_column_index(index, shape),
-                    None => Self::resolve_member(name, shape)
-                        .unwrap_or_else(|| Self::Missing(name.into())),
+            Some((role, RoleSource::Null)) => Self::Null(role.name().into()),
+            Some((_, RoleSource::Missing)) | None => match find(name).or_else(quoted_column) {
+                Some(Binding::Column(index)) => Self::from_column_index(index, shape),
+                Some(Binding::Null) => Self::Null(name.into()),
+                None => {
+                    Self::resolve_member(name, shape).unwrap_or_else(|| Self::Missing(name.into()))
                 }
-            }
+            },
         }
     }
 
@@ -109,6 +112,7 @@ impl ValueSource {
                 index,
                 type_oid: types::JSON | types::JSONB | types::TEXT | types::VARCHAR,
             } => Some(Self::JsonMember(index, name.split('.').map(str::to_owned).collect())),
+            Self::Null(_) => Some(Self::Null(path.into())),
             _ => None,
         }
     }
@@ -303,7 +307,7 @@ impl<'e> Row<'e> {
             ValueSource::JsonMember(index, path) => {
                 format!("{}.{}", self.column_name(*index), path.join("."))
             }
-            ValueSource::Null(role) => role.name().to_owned(),
+            ValueSource::Null(name) => name.clone(),
             ValueSource::Filtered(source, _) => self.source_name(source),
             // The other sources need no name. Errors about a NULL never concern constants or metadata such as `@lsn`, and
             // the error for a missing column already includes its name.

@@ -86,7 +86,7 @@ async fn read_recent_rows(
             let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
             // `read` can verify that the server has not restarted since the caller identified it. A sample needs no such check.
             let server_run = None;
-            PageQuery { statement_limits, ..PageQuery::new(rows) }
+            PageQuery { statement_limits, is_for_delivery: false, ..PageQuery::new(rows) }
                 .read(session, table, server_run, limits)
                 .await
         };
@@ -115,8 +115,7 @@ async fn read_shapes(
     let additional_oids = Vec::new();
     let catalog = Catalog::read(session, &config.source, additional_oids).await?;
     for table in &tables {
-        // The lenient constructor accepts a table that has no column for a required role.
-        shapes.push(Shape::resolve_lenient(table, catalog.declared_columns(table)));
+        shapes.push(catalog.declared_shape(table));
     }
     Ok(shapes)
 }
@@ -132,8 +131,8 @@ async fn sample_destinations(
     let additional_oids = Vec::new();
     let catalog = Catalog::read(session, &config.source, additional_oids).await?;
     for table in &tables {
-        let columns = catalog.declared_columns(table);
-        let shape = Arc::new(Shape::resolve(table, columns)?);
+        let shape = Arc::new(catalog.declared_shape(table));
+        shape.check_required_roles(table)?;
         let limit_clause = format!("LIMIT {MAX_SCANNED_ROWS}");
         let name = TableName::from(table);
         let events = route_rows(session, &mut router, &shape, &name, &limit_clause).await?;

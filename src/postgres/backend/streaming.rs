@@ -31,6 +31,7 @@ use crate::postgres::store::budget::SlotBudget;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Checkpoint, SessionAction};
 use crate::postgres::store::{self, RelayView, StateFormat};
+use crate::postgres::table::Catalog;
 use crate::primitives::advice::CHECK;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
@@ -112,7 +113,12 @@ impl Postgres {
             .as_ref()
             .map(|failed| failed.source_state.clone())
             .unwrap_or_default();
+        let catalog = match &report.view {
+            Some(view) => view.catalog.clone(),
+            None => Catalog::read(&session, &source, /* known */ Vec::new()).await?,
+        };
         let subscription = Subscription {
+            catalog: Arc::new(catalog),
             // If earlier sessions timed out waiting for the walsender, this one waits longer.
             timeouts: previous_session.timeouts,
             protocol: if source.streams_large_transactions && !previous_session.has_fallen_back {

@@ -113,6 +113,10 @@ async fn check_table(
 ) -> Result<Vec<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
+    // `Preflight::check_columns` reports a hold. It suspends only this table, so it must not prevent a start.
+    if table.shape.bindings.hold.is_some() {
+        return Ok(Vec::new());
+    }
     // The table needs the columns for polling, and those that the routes use. The status column is `None` for polling by transaction ID.
     let checked_columns = table.polling_status_column().and_then(|status_column| {
         router.check_columns(&table.shape)?;

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::{Context, Preflight};
 use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::outbox::{Column, Shape, fixed_shape};
+use crate::outbox::{Shape, fixed_shape};
 use crate::postgres::client::{HasSqlState as _, Limits, SqlSession, SqlState};
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, qualified};
@@ -45,7 +45,7 @@ pub async fn check(
 
     let mut columns_needed = Vec::new();
     for (index, table) in tables.iter().enumerate() {
-        match required_columns(router, table, catalog.declared_columns(table), purpose) {
+        match required_columns(router, table, &catalog.declared_shape(table), purpose) {
             Ok(columns) => columns_needed.push(columns),
             Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
         }
@@ -95,34 +95,35 @@ pub async fn coverage(
     let extra_table_oids = Vec::new();
     let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
     for table in &tables {
-        let columns = catalog.declared_columns(table);
-        columns_needed.push(required_columns(&router, table, columns, PreflightPurpose::Validate)?);
+        let shape = catalog.declared_shape(table);
+        columns_needed.push(required_columns(&router, table, &shape, PreflightPurpose::Validate)?);
     }
     let filters = catalog.shard_predicates();
     publication::coverage(session, &config.source, &tables, &columns_needed, &filters).await
 }
 
-/// Returns the names of the columns that events are built from, which the publication must include. `existing` lists all columns of
-/// the table. It is empty if the table does not exist, which the check of the publication reports.
+/// Returns the names of the columns that events are built from, which the publication must include. `shape` has no columns
+/// if the table does not exist, which the check of the publication reports.
 fn required_columns(
     router: &Router,
     table: &TableConfig,
-    existing: Vec<Column>,
+    shape: &Shape,
     purpose: PreflightPurpose,
 ) -> Result<Vec<String>, Failure> {
-    if existing.is_empty() {
-        return Ok(Vec::new());
+    // `Preflight::check_columns` reports a hold, which must not prevent a start, because older rows can still be delivered.
+    if shape.columns.is_empty() || shape.bindings.hold.is_some() {
+        return Ok(router.columns_needed(shape));
     }
-    let shape = match Shape::resolve(table, existing) {
-        Ok(shape) => shape,
+    match shape.check_required_roles(table) {
+        Ok(()) => {}
         Err(failure) if purpose == PreflightPurpose::Start => {
             warn!(%failure, "new rows cannot be read");
             return Ok(Vec::new());
         }
         Err(failure) => return Err(failure),
-    };
-    router.check_columns(&shape)?;
-    Ok(router.columns_needed(&shape))
+    }
+    router.check_columns(shape)?;
+    Ok(router.columns_needed(shape))
 }
 
 /// Reports what the publication omits, or that it covers every table. Also warns about missing replica identities.

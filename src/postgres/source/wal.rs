@@ -89,6 +89,8 @@ pub struct Subscription {
     /// The names of the configured tables at the start, by OID, against which a rename is detected. It is empty if the session
     /// stores no progress.
     pub table_names: HashMap<u32, TableName>,
+    /// The descriptions of the tables at the start. The reader looks up any table that is missing.
+    pub catalog: Arc<Catalog>,
     /// How often the guard checks the catalog while nothing else requires a check.
     pub check_interval: Duration,
     /// The version of the stored state. With the legacy `V0`, no progress is stored.

@@ -16,7 +16,7 @@
 //! | `outbox_row` | Says which outbox rows have a stored event, and which are *referenced* by an event that omits their large values |
 //! | `write` | Inserts, updates and removes events |
 //! | `read` | Summarizes the table when a session starts, lists the settled events in it, and loads pages of events for retries |
-//! | `renamed_columns` | Finds the current names of a stored event's columns |
+//! | `shapes` | Relates a stored event's columns to those that its table has now |
 //! | `rerouting` | Updates the stored events after a change of the configuration, or a rename of their table |
 //! | `copy_filter` | Decides which rows a backfill or a poll omits, because their events are already stored |
 //! | `copies` | Removes copies before their outbox table is read, and moves events after a restore or a reshard |
@@ -30,8 +30,8 @@ mod lookup;
 mod holder;
 mod outbox_row;
 mod write;
+mod shapes;
 mod read;
-mod renamed_columns;
 mod rerouting;
 mod copy_filter;
 mod copies;

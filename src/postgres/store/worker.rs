@@ -171,6 +171,7 @@ impl StoreWorker {
                         session,
                         &slot,
                         &source,
+                        &self.holder.catalog,
                         &page_starts,
                         max_events_per_page,
                         MAX_LOAD_BYTES,

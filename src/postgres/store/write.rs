@@ -12,6 +12,7 @@
 //!
 //! The state is written only if the epoch is the expected one, and the server has neither restarted nor failed over.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -189,8 +190,9 @@ impl<'a> StateTransaction<'a> {
         state: &mut State,
         catalog: &Catalog,
     ) -> Result<EpochHolder, Failure> {
-        let holder =
+        let mut holder =
             EpochHolder::raise_epoch(self.session, self.slot, self.server_run.clone()).await?;
+        holder.catalog = Arc::new(catalog.clone());
         self.session.query(WRITING, BIND_TO_SERVER, &[&self.slot]).await?;
         state.checkpoint.epoch = Some(holder.epoch);
 

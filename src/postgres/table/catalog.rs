@@ -1,4 +1,5 @@
-//! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, in one statement.
+//! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, and combines them with the stored
+//! history of their columns.
 //!
 //! Sources, jobs and commands get every [`Table`] from here. A caller that keeps a [`Catalog`] detects DDL through the
 //! *signature*, a hash of the `xmin` values of the relevant catalog rows, which is much cheaper to read than the descriptions.
@@ -13,6 +14,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::column::TableColumn;
+use super::history::{ColumnHistory, ColumnResolver, CurrentColumns, StoredHistories};
 use super::{ShardKey, Table, UnorderedSequence};
 use crate::config::{ColumnConfig, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
@@ -68,6 +70,15 @@ struct TableDescription {
     /// Whether row-level security applies to the connected role.
     hides_rows: bool,
     columns: Vec<TableColumn>,
+    /// The highest `attnum`, including dropped columns.
+    #[serde(default)]
+    last_column_number: i16,
+    /// The server's next transaction ID.
+    #[serde(default)]
+    next_xid: u64,
+    /// Whether `pgoutbox.relay` can hold column histories, and the connected role may read it.
+    #[serde(default)]
+    may_read_state: bool,
     /// The sequences of its columns whose values may not follow the order of the inserts.
     unordered_sequences: Vec<UnorderedSequence>,
     /// The columns of the primary key, or else of a unique index.
@@ -86,25 +97,132 @@ impl Catalog {
         // The signature is read first, so that a concurrent change makes the result stale.
         let signature = read_signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
-        let lock_timeout = Duration::from_secs(1);
-        // All other timeouts stay those of the SQL session.
-        let limits = Limits::INHERITED.with_lock(lock_timeout);
-        for row in
-            session.query_text_rows(ERROR_CONTEXT, limits, &describe_sql(source, &known)).await?
-        {
-            catalog.add(source, row.get(0).unwrap_or_default())?;
-        }
+        let descriptions = read_descriptions(session, source, &known).await?;
+        catalog.add_with_histories(session, source, descriptions).await?;
         catalog.dropped = known.into_iter().filter(|oid| catalog.get(*oid).is_none()).collect();
         Ok(catalog)
     }
 
-    /// Adds the table that a row of `describe.sql` describes in JSON.
-    pub fn add(&mut self, source: &PostgresConfig, description: &str) -> Result<(), Failure> {
-        let found: TableDescription = serde_json::from_str(description)
-            .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
-        let list = if found.is_configured { &mut self.tables } else { &mut self.unconfigured };
-        list.insert(found.oid, Arc::new(found.into_table(source)));
+    /// Adds the described tables, each with the stored history of its columns. A table without one continues the history that this
+    /// catalog has for it, or else takes over the renames of another table that matches the same pattern.
+    async fn add_with_histories(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+        descriptions: Vec<TableDescription>,
+    ) -> Result<(), Failure> {
+        let mut stored = StoredHistories::default();
+        if descriptions.iter().any(|it| it.may_read_state) {
+            let tables: Vec<_> = descriptions.iter().map(|it| (it.oid, &it.name)).collect();
+            stored = StoredHistories::read(session, source, &tables).await?;
+        }
+
+        let mut new_tables = Vec::new();
+        for found in descriptions {
+            let in_memory = || Some(ColumnHistory::clone(self.get(found.oid)?.resolver.history()));
+            match stored.find(found.oid, &found.name, &found.current_columns()).or_else(in_memory) {
+                Some(history) => self.insert(source, found, &history),
+                None => new_tables.push(found),
+            }
+        }
+        for found in new_tables {
+            let current = found.current_columns();
+            let history = self
+                .siblings_with_aliases(source, &found.name)
+                .map(|sibling| sibling.resolver.history().for_sibling(&current))
+                .find(|history| !history.is_empty());
+            self.insert(source, found, &history.unwrap_or_default());
+        }
         Ok(())
+    }
+
+    /// Returns the tables that match the same pattern as `name`, and whose columns differ from the configured names.
+    fn siblings_with_aliases(
+        &self,
+        source: &PostgresConfig,
+        name: &TableName,
+    ) -> impl Iterator<Item = &Arc<Table>> {
+        let entry_of = |name: &TableName| source.table_config(&name.schema, &name.table);
+        let with_aliases =
+            self.tables.values().filter(|table| !table.shape.bindings.names.is_empty());
+        with_aliases.filter(move |table| entry_of(&table.name) == entry_of(name))
+    }
+
+    fn insert(
+        &mut self,
+        source: &PostgresConfig,
+        found: TableDescription,
+        history: &ColumnHistory,
+    ) {
+        let list = if found.is_configured { &mut self.tables } else { &mut self.unconfigured };
+        list.insert(found.oid, Arc::new(found.into_table(source, history)));
+    }
+
+    /// Adds the table that a row of `describe.sql` describes in JSON, for the simulation.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn add(&mut self, source: &PostgresConfig, description: &str) -> Result<(), Failure> {
+        self.insert(source, parse_description(description)?, &ColumnHistory::default());
+        Ok(())
+    }
+
+    /// Describes one configured table again. If it no longer exists, its last description remains.
+    pub async fn refresh_table(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+        table: &TableConfig,
+    ) -> Result<(), Failure> {
+        let only_this =
+            PostgresConfig { tables: vec![table.clone()], patterns: Vec::new(), ..source.clone() };
+        let descriptions = read_descriptions(session, &only_this, /* known */ &[]).await?;
+        for found in &descriptions {
+            self.tables.retain(|oid, table| *oid == found.oid || table.name != found.name);
+        }
+        self.add_with_histories(session, source, descriptions).await
+    }
+
+    pub fn find(&self, config: &TableConfig) -> Option<&Arc<Table>> {
+        self.tables
+            .values()
+            .find(|table| table.name.table == config.table && table.name.schema == config.schema)
+    }
+
+    /// Whether [`Self::shape_of`] is reliable for a row with these columns, even if that is newer than this catalog.
+    pub fn is_current_for(&self, config: &TableConfig, columns: &[Column]) -> bool {
+        self.find(config).is_some_and(|table| table.resolver.is_current_for(columns))
+    }
+
+    /// Returns the shape of a streamed or parked row of the table `config`, which was written with these columns.
+    pub fn shape_of(
+        &self,
+        source: &PostgresConfig,
+        config: &TableConfig,
+        columns: &[Column],
+    ) -> Shape {
+        // The history of a dropped tenant's table is gone, but the other tenants have had the same migrations.
+        let name = TableName::from(config);
+        let sibling = || {
+            self.siblings_with_aliases(source, &name).find(|it| it.resolver.is_current_for(columns))
+        };
+        match self.find(config).or_else(sibling) {
+            Some(table) => Shape {
+                schema: config.schema.clone(),
+                table: config.table.clone(),
+                ..table.resolver.shape_of(columns)
+            },
+            None => Shape::resolve_lenient(config, columns.to_vec()),
+        }
+    }
+
+    /// Whether a migration since `earlier` has renamed, replaced or dropped a column that the configuration uses. The relay then
+    /// needs a new session, which gives the parked events the new names and restarts the background jobs.
+    pub fn has_changed_columns_since(&self, earlier: &Self) -> bool {
+        self.tables.iter().any(|(oid, table)| {
+            earlier
+                .tables
+                .get(oid)
+                .is_some_and(|before| table.resolver.has_changed_since(&before.resolver))
+        })
     }
 
     /// Builds a catalog of only these tables, without a signature.
@@ -185,18 +303,21 @@ impl Catalog {
         sharded.filter_map(|table| Some((table.name.clone(), table.filter.clone()?))).collect()
     }
 
-    /// Returns the columns of a configured table, or none if it does not exist. Unlike in
+    /// Returns the shape of a configured table, which has no columns if the table does not exist. Unlike in
     /// [`Table::shape`], a domain is not resolved to its base type.
-    pub fn declared_columns(&self, config: &TableConfig) -> Vec<Column> {
-        let name = TableName::from(config);
-        let Some(table) = self.tables.values().find(|table| table.name == name) else {
-            return Vec::new();
+    pub fn declared_shape(&self, config: &TableConfig) -> Shape {
+        let Some(table) = self.find(config) else {
+            return Shape::resolve_lenient(config, Vec::new());
         };
         let declared = |column: &TableColumn| Column {
             name: column.name.clone(),
             type_oid: column.own_type.parse().unwrap_or(column.type_oid),
         };
-        table.columns.iter().map(declared).collect()
+        Shape::with_bindings(
+            config,
+            table.columns.iter().map(declared).collect(),
+            table.shape.bindings.clone(),
+        )
     }
 
     pub fn get(&self, oid: u32) -> Option<&Arc<Table>> {
@@ -232,7 +353,24 @@ impl Catalog {
 }
 
 impl TableDescription {
-    fn into_table(self, source: &PostgresConfig) -> Table {
+    fn current_columns(&self) -> CurrentColumns {
+        let column_list = self.family.as_ref().and_then(Family::column_list);
+        let is_unpublished = |column: &&TableColumn| {
+            column_list.map_or(column.is_generated(), |list| !list.contains(&column.number))
+        };
+        let numbered =
+            |it: &TableColumn| (it.number, Column { name: it.name.clone(), type_oid: it.type_oid });
+        CurrentColumns {
+            by_number: self.columns.iter().map(numbered).collect(),
+            unpublished: self.columns.iter().filter(is_unpublished).map(|it| it.number).collect(),
+            last_number: self.last_column_number,
+            has_children: self.members.len() > 1,
+            next_xid: self.next_xid,
+        }
+    }
+
+    fn into_table(self, source: &PostgresConfig, history: &ColumnHistory) -> Table {
+        let current_columns = self.current_columns();
         let Self {
             oid,
             name,
@@ -256,18 +394,18 @@ impl TableDescription {
         let coverage_xids = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);
 
-        let config = source.table(&name.schema, &name.table).unwrap_or_default();
-        let column = |it: &TableColumn| Column { name: it.name.clone(), type_oid: it.type_oid };
+        let mut config = source.table(&name.schema, &name.table).unwrap_or_default();
+        let resolver = ColumnResolver::new(source, config.clone(), current_columns, history);
         let unordered_sequence_of =
             |column: &TableColumn| unordered_sequences.iter().find(|it| it.column == column.number);
         // The order column is the first identity or serial column, preferring one whose sequence follows the inserts.
         let sequence_columns = columns.iter().filter(|column| column.is_sequence());
         // `false` sorts first, so a column with an unordered sequence is chosen only if there is no other.
         let order = sequence_columns.min_by_key(|column| unordered_sequence_of(column).is_some());
-        // `resolve_lenient` accepts a table that lacks a required column. `Table::check_shape` reports that later.
+        // The table may lack a required column. `Table::check_shape` reports that later.
         let shape = Arc::new(Shape {
             declarations: columns.iter().map(TableColumn::declaration).collect(),
-            ..Shape::resolve_lenient(&config, columns.iter().map(column).collect())
+            ..resolver.current_shape()
         });
 
         let sharding = &source.sharding;
@@ -291,17 +429,29 @@ impl TableDescription {
             filter = predicate;
         }
 
+        // These names go into SQL, so they must be today's.
+        let mut id_column = match config.columns.get(Role::Id.name()) {
+            Some(ColumnConfig::Name(column)) => column.clone(),
+            _ => Role::Id.name().to_owned(),
+        };
+        let status_column = config.mark.iter_mut().map(|mark| &mut mark.column);
+        let retention_column =
+            config.retention.iter_mut().flat_map(|retention| &mut retention.column);
+        for name in status_column.chain(retention_column).chain([&mut id_column]) {
+            if let Some(column) = shape.column_index(name).and_then(|index| columns.get(index)) {
+                name.clone_from(&column.name);
+            }
+        }
+
         Table {
+            resolver: Arc::new(resolver),
             shard_key,
             is_named: source
                 .tables
                 .iter()
                 .any(|it| it.schema == name.schema && it.table == name.table),
             shape,
-            id_column: match config.columns.get(Role::Id.name()) {
-                Some(ColumnConfig::Name(column)) => column.clone(),
-                _ => Role::Id.name().to_owned(),
-            },
+            id_column,
             order_column: order.map(|it| it.name.clone()),
             unordered_sequence: order.and_then(unordered_sequence_of).cloned(),
             xid_column: columns.iter().find(|it| it.is_xid_column()).map(|it| it.name.clone()),
@@ -322,6 +472,21 @@ impl TableDescription {
             is_published_late,
         }
     }
+}
+
+async fn read_descriptions(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    known: &[u32],
+) -> Result<Vec<TableDescription>, Failure> {
+    // All other timeouts stay those of the SQL session.
+    let limits = Limits::INHERITED.with_lock(Duration::from_secs(1));
+    let rows = session.query_text_rows(ERROR_CONTEXT, limits, &describe_sql(source, known)).await?;
+    rows.iter().map(|row| parse_description(row.get(0).unwrap_or_default())).collect()
+}
+
+fn parse_description(json: &str) -> Result<TableDescription, Failure> {
+    serde_json::from_str(json).map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))
 }
 
 async fn read_signature(

@@ -71,6 +71,10 @@ impl TableColumn {
         }
     }
 
+    pub(super) fn is_generated(&self) -> bool {
+        self.is_computed && !self.is_sequence()
+    }
+
     /// Whether it is an identity or serial column.
     pub(super) fn is_sequence(&self) -> bool {
         self.category == NUMERIC_CATEGORY

@@ -34,6 +34,11 @@ SELECT class.oid::bigint, wanted.is_configured,
        ((SELECT xmin FROM pg_publication_rel WHERE prpubid = publication.oid AND prrelid = class.oid)
         = (SELECT xmin FROM pg_attribute WHERE attrelid = class.oid AND attnum = -1)) IS FALSE AS is_published_late,
        row_security_active(class.oid) AS hides_rows,
+       class.relnatts AS last_column_number, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) AS next_xid,
+       -- The stored state may be missing, have an old format or be closed to this role, and an error would abort the caller's transaction.
+       (SELECT count(*) = 2 FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname IN ('resend', 'epoch')
+        WHERE state.relname = 'relay' AND state.relnamespace = to_regnamespace('pgoutbox')
+          AND has_schema_privilege(state.relnamespace, 'USAGE') AND has_table_privilege(state.oid, 'SELECT')) AS may_read_state,
        ARRAY(
            SELECT json_build_object(
                'name', attname, 'number', attnum, 'own_type', atttypid::text, 'is_short', attlen > 0, 'is_nullable', NOT attnotnull,

@@ -154,7 +154,7 @@ impl Leftovers {
     ///
     /// Retention must keep these rows, because nobody has sent them or marked them as sent.
     pub fn undecided_rows(&self, table: &Table) -> Option<String> {
-        let status_column = &self.mark;
+        let status_column = &self.mark.with_current_name(table);
         if !table.has_column(&status_column.column) {
             return None;
         }
@@ -197,6 +197,11 @@ impl Leftovers {
             LeftoverRows::MaxOrder(max) => Some(up_to(table.order_sql(), max)),
             LeftoverRows::MaxCreatedAt(max) => Some(up_to(table.created_at_sql(), max)),
         }
+    }
+
+    /// Follows a rename of the status column. Other relays' retention needs the new name, because it lacks this relay's history.
+    pub fn update_column_name(&mut self, table: &Table) {
+        self.mark = self.mark.with_current_name(table);
     }
 
     /// Adds this record to `records`, or merges it into a record of the same rows.

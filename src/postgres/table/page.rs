@@ -20,8 +20,9 @@ use tokio_postgres::SimpleQueryRow;
 
 use super::column::{TableColumn, ValueLength};
 use super::{ServerRun, Table};
-use crate::outbox::{OutboxEvent, Tuple, Value};
+use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
 /// The size up to which the values of an oversized event are kept. Only the length of a larger value is read.
@@ -55,6 +56,8 @@ pub struct PageQuery {
     /// An SQL expression that the caller wants evaluated after the rows are read, while the table is still locked.
     pub extra: String,
     pub statement_limits: Limits,
+    /// Whether the rows will be sent. The read then fails if a migration has dropped a value that one of them needs.
+    pub is_for_delivery: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +106,12 @@ pub struct PolledRow {
 
 impl PageQuery {
     pub fn new(rows: String) -> Self {
-        Self { rows, extra: "NULL".to_owned(), statement_limits: Limits::PAGE }
+        Self {
+            rows,
+            extra: "NULL".to_owned(),
+            statement_limits: Limits::PAGE,
+            is_for_delivery: true,
+        }
     }
 
     /// Reads the page. Fails if the table no longer matches its description, or if `server_run` is given and the server
@@ -115,24 +123,24 @@ impl PageQuery {
         server_run: Option<&ServerRun>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, statement_limits } = self;
+        let Self { rows, extra, statement_limits, is_for_delivery } = self;
         let doing = format!("polling `{}`", table.name);
-        // Each entry is a column's `attnum` and the OID of its declared type, in the form that the query below builds from the catalog.
-        let expected_types: Vec<_> = table
+        // Each entry is a column's `attnum`, name and declared type, in the form that the query below builds from the catalog.
+        let expected_columns: Vec<_> = table
             .columns
             .iter()
-            .map(|column| format!("{}:{}", column.number, column.own_type))
+            .map(|column| format!("{}:{}:{}", column.number, column.name, column.own_type))
             .collect();
         // The first statement returns the page, and the second the check row. Its three columns are whether the server run is the
-        // same, whether the table still has the expected OID, column numbers and types, and the value of `extra`.
+        // same, whether the table still has the expected OID and columns, and the value of `extra`.
         let sql = format!(
             "{};
-             SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
+             SELECT {}, {} AND string_agg(concat(attnum, ':', attname, ':', atttypid), ',' ORDER BY attnum) = {}, {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
             page_sql(table, &rows, limits),
             server_run.map_or("true", ServerRun::condition),
             table.has_same_oid_sql(),
-            expected_types.join(","),
+            literal(&expected_columns.join(",")),
             table.oid
         );
         let changed =
@@ -169,6 +177,16 @@ impl PageQuery {
         }
         if !all_rows_parsed {
             return Err(unexpected_result());
+        }
+        if is_for_delivery {
+            if let Some(hold) = &table.shape.bindings.hold {
+                return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
+            }
+            let rows = page.rows.iter().map(|row| (row.xid, &row.event.tuple));
+            table
+                .resolver
+                .check_for_lost_values(rows)
+                .map_err(|failure| failure.code(MISSING_COLUMN_CODE))?;
         }
         Ok(page)
     }

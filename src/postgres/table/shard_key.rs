@@ -95,7 +95,12 @@ impl ShardKey {
     /// A missing column gets the number 0, which matches no column.
     #[must_use]
     pub fn for_logical_copy(&self, table: &Table) -> Self {
-        Self { number: table.column(&self.column).map_or(0, |it| it.number), ..self.clone() }
+        Self {
+            number: table
+                .column(table.resolver.current_name(&self.column))
+                .map_or(0, |it| it.number),
+            ..self.clone()
+        }
     }
 }
 

@@ -31,7 +31,8 @@ impl StatusColumn {
     /// column is missing or is part of the event.
     pub fn of(table: &Table) -> Result<Option<Self>, Failure> {
         let Some(MarkConfig { column, values }) = table.config.mark.clone() else {
-            let column = table.column(PROCESSED_AT).filter(|it| it.is_nullable);
+            let column =
+                table.column(table.resolver.current_name(PROCESSED_AT)).filter(|it| it.is_nullable);
             let column =
                 column.filter(|it| [types::TIMESTAMPTZ, types::TIMESTAMP].contains(&it.type_oid));
             return Ok(column.map(|it| Self { column: it.name.clone(), values: None }));
@@ -50,6 +51,25 @@ impl StatusColumn {
             return Err(Failure::fixable(message).fix("set `mark` to a different column"));
         }
         Ok(Some(Self { column, values }))
+    }
+
+    /// Returns this stored status column under the name that it has now.
+    #[must_use]
+    pub fn with_current_name(&self, table: &Table) -> Self {
+        Self {
+            column: table.resolver.current_name(&self.column).to_owned(),
+            values: self.values.clone(),
+        }
+    }
+
+    /// Returns this status column of `before` as it is called in `now`, if both descriptions give each row the same identity.
+    pub fn after_renames(&self, before: &Table, now: &Table) -> Option<Self> {
+        if before.name != now.name || before.identity_columns() != now.identity_columns() {
+            return None;
+        }
+        let number = before.column(&self.column)?.number;
+        let renamed = now.columns.iter().find(|column| column.number == number)?;
+        Some(Self { column: renamed.name.clone(), values: self.values.clone() })
     }
 
     /// Returns an SQL condition for the rows that have yet to be sent.
@@ -136,6 +156,15 @@ impl Table {
         format!(
             "CASE num_nulls({key}) WHEN 0 THEN ROW({key}{insert_columns}, pg_relation_filenode(tableoid))::text ELSE {version} END"
         )
+    }
+
+    /// Returns the `attnum` and type of each column on which [`Table::row_identity_sql`] can depend.
+    fn identity_columns(&self) -> Vec<(i16, u32)> {
+        let names =
+            self.unique_key.iter().flatten().chain(&self.order_column).chain(&self.xid_column);
+        let hashed = digest_columns(&self.shape).filter_map(|index| self.columns.get(index));
+        let columns = names.filter_map(|name| self.column(name)).chain(hashed);
+        columns.map(|column| (column.number, column.type_oid)).collect()
     }
 
     /// Whether [`Table::row_identity_sql`] is the row version, which any `UPDATE` of the row changes.

@@ -17,7 +17,7 @@ use tracing::debug;
 
 use super::context::Context;
 use super::dispatch::SinkDispatcher;
-use super::parking::{Parker, message_prefix_key, unroutable_key};
+use super::parking::{Parker, table_wide_key, unroutable_key};
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::Place;
 use crate::primitives::sabotage;
@@ -168,11 +168,9 @@ impl Lookahead {
     /// Whether the lookahead has already read an event that must be delivered before this one. That is an event with the
     /// same ordering key, and with either the same sink or, because it could not be routed, an unknown one.
     ///
-    /// An event can also come from `pg_logical_emit_message`. If such a message cannot be parsed, its key is unknown, so all
-    /// later messages with the same prefix must wait for it. It is recorded under a substitute key, a hash of the prefix.
-    /// `message_prefix_key` returns that key for a message, and `None` for a table row.
+    /// An event whose key is unknown is recorded under `table_wide_key`, and precedes all later events of its table.
     fn follows_seen_event(&self, event: &RoutedEvent) -> bool {
-        let mut keys = [event.ordering_key, message_prefix_key(event)].into_iter().flatten();
+        let mut keys = [event.ordering_key, Some(table_wide_key(event))].into_iter().flatten();
         keys.any(|key| {
             self.seen_keys.contains(&(None, key))
                 || self.seen_keys.contains(&(Some(event.sink), key))

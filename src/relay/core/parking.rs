@@ -47,7 +47,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-pub(super) use self::convert::{message_prefix_key, unroutable_key};
+pub(super) use self::convert::{table_wide_key, unroutable_key};
 use self::outage::OutageState;
 use self::rejection::FailureOrigin;
 use self::requests::ActiveRequest;
@@ -250,14 +250,14 @@ impl Parker {
     fn group_of_key(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         let id = QueueId::new(Some(event.sink), event.ordering_key, place);
         // Even if its own queue is empty, the event may have to wait for another: that of its key's events without a route,
-        // or, if it is a logical message, that of unreadable messages with its prefix, whose keys are unknown.
+        // or that of the events of its table or message prefix whose keys are unknown.
         self.queues.group_of(id).or_else(|| {
             // Search for queues that precede `id`. That queue itself has just been checked, so the search ignores it.
             let ignored_queue = id;
             self.queues.predecessor_group(
                 ignored_queue,
                 id,
-                convert::message_prefix_key(event),
+                Some(convert::table_wide_key(event)),
                 place,
             )
         })

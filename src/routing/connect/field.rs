@@ -71,7 +71,7 @@ impl Field {
 
     /// Makes the field send a JSON object as a struct instead of a string, if the route asks for that by giving `expansion`.
     ///
-    /// Only two kinds of field are expanded. For the payload column, the struct's schema is named after that column. For a
+    /// Only two kinds of field are expanded. For the payload column, the struct's schema has the column's configured name. For a
     /// placeholder that ends with the filter `json`, the schema is named `payload`.
     pub(super) fn with_expansion(self, expansion: Option<Expansion>, shape: &Shape) -> Self {
         let payload_index = ValueSource::resolve(Role::Payload.name(), shape).column_index();
@@ -80,7 +80,7 @@ impl Field {
             && column_index == payload_index
             && let Some(column) = shape.columns.get(index)
         {
-            Some(column.name.as_str())
+            Some(shape.bindings.alias_of(index).unwrap_or(&column.name))
         } else if self.template.last_filter() == Some(Filter::Json) {
             Some(Role::Payload.name())
         } else {

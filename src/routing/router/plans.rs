@@ -9,7 +9,7 @@ use std::sync::Arc;
 use foldhash::HashMap;
 
 use crate::config::{RouteConfig, SourceConfig};
-use crate::outbox::{Column, Declaration, RoleSource, Shape, types};
+use crate::outbox::{Binding, Column, Declaration, RoleSource, Shape, types};
 use crate::routing::RouteIndex;
 use crate::routing::ordering::KeyExtractor;
 use crate::routing::route::Route;
@@ -54,6 +54,8 @@ struct TablePlan {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Layout {
     columns: Vec<Column>,
+    /// The configured names whose columns have been renamed or dropped.
+    bound_names: Vec<(String, Binding)>,
     /// The columns' catalog details, such as defaults. The list is left empty if no route needs them, so that tables that
     /// differ only in those details still share their bound routes.
     declarations: Vec<Declaration>,
@@ -126,6 +128,7 @@ impl Layout {
             table_routes.iter().any(|(_, route)| route.message.converters.is_used());
         let layout = Self {
             columns: shape.columns.clone(),
+            bound_names: shape.bindings.names.clone(),
             declarations: if needs_declarations { shape.declarations.clone() } else { Vec::new() },
             roles: shape.roles.clone(),
             routes: table_routes.iter().map(|(index, _)| *index).collect(),

@@ -69,8 +69,8 @@ fn an_undeliverable_event_keeps_its_route_destination_and_ordering_key() {
     assert_eq!((poison.route, poison.sink), (Some(RouteIndex(0)), Some(SinkIndex(0))));
     assert_eq!(poison.destination, "created");
     assert_eq!(poison.event.tuple, row.tuple);
-    // `is_unreadable_message` is only for a logical decoding message whose content, and thus key, cannot be read.
-    assert!(poison.ordering_key.is_some() && !poison.is_unreadable_message);
+    // `has_unknown_key` is only for an event whose key cannot be read at all.
+    assert!(poison.ordering_key.is_some() && !poison.has_unknown_key);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn an_unreadable_logical_message_has_an_unknown_ordering_key() {
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = expect_poison(&mut router, row);
     assert_eq!(
-        (poison.code, poison.ordering_key, poison.is_unreadable_message),
+        (poison.code, poison.ordering_key, poison.has_unknown_key),
         ("no_payload", None, true)
     );
 }

@@ -25,6 +25,7 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
     let column = |name: &str, type_oid| Column { name: name.to_owned(), type_oid };
     let shape = Shape {
         declarations: Vec::new(),
+        bindings: Default::default(),
         schema: "public".to_owned(),
         table: "outbox".to_owned(),
         columns: vec![

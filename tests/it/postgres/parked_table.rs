@@ -94,9 +94,11 @@ impl Fixture {
         max_bytes: usize,
     ) -> Vec<(Vec<ParkedEvent>, Option<Place>)> {
         let source = self.config.source.postgres().unwrap();
-        let pages = parked::load(&self.session, SLOT, source, first_places, max_rows, max_bytes)
-            .await
-            .unwrap();
+        let catalog = parked::Catalog::of([]);
+        let pages =
+            parked::load(&self.session, SLOT, source, &catalog, first_places, max_rows, max_bytes)
+                .await
+                .unwrap();
         pages.into_iter().map(|page| (page.events, page.next)).collect()
     }
 

@@ -320,6 +320,7 @@ pub(crate) fn routed_event(
         event: OutboxEvent {
             shape: Arc::new(Shape {
                 declarations: Vec::new(),
+                bindings: Default::default(),
                 schema: String::new(),
                 table: String::new(),
                 columns: Vec::new(),

@@ -122,7 +122,7 @@ impl<'a> OutboxTables<'a> {
             PageLimits { rows: max_rows, bytes: PAGE_BYTES, max_event_bytes: self.max_event_size };
         let lock_timeout = Duration::from_secs(10);
         let statement_limits = Limits::PAGE.with_lock(lock_timeout);
-        let query = PageQuery { statement_limits, ..PageQuery::new(query) };
+        let query = PageQuery { statement_limits, is_for_delivery: false, ..PageQuery::new(query) };
         // A page query can check that the server has not restarted since an earlier read. Only a reader that stores progress needs that.
         let expected_server_run = None;
         query.read(self.session, table, expected_server_run, limits).await

@@ -113,7 +113,10 @@ impl ReceiptSearch {
         let any_place = None;
         // This returns the table and receipt key of each event in `pgoutbox.parked`. The closure supplies the table configuration
         // that names the creation time column. It always gives the audited table's, because the events of other tables are ignored.
-        for event in stored_identities(session, slots, any_place, |_| Some(&table.config)).await? {
+        for event in
+            stored_identities(session, slots, any_place, |_| Some(&table.config), |_| Some(table))
+                .await?
+        {
             // Skip the events of the relay's other tables. An unknown name is accepted, because it may be this table's former name.
             if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
                 continue;

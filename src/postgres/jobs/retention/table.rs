@@ -93,7 +93,13 @@ impl CleanedTable {
     ) -> Result<Option<Self>, Failure> {
         let name = TableName::from(config);
         let operation = "inspecting a table for retention cleanup";
-        let column = retention.column.as_deref().unwrap_or(CREATED_AT);
+        let Some(table) = Catalog::read_table(session, source, config).await? else {
+            return Ok(None);
+        };
+        let column = table
+            .resolver
+            .current_name(retention.column.as_deref().unwrap_or(CREATED_AT))
+            .to_owned();
         let Some(found) = session
             .read::<TableFacts>(operation, TABLE_FACTS_SQL, &[&name.sql(), &column])
             .await?
@@ -114,15 +120,12 @@ impl CleanedTable {
             }
             None => CleaningMethod::Delete,
         };
-        let Some(table) = Catalog::read_table(session, source, config).await? else {
-            return Ok(None);
-        };
         Ok(Some(Self {
             table,
             keep: retention.keep,
             method,
             may_delete: found.may_delete && may_drop != Some(false),
-            time_column: escape_identifier(column),
+            time_column: escape_identifier(&column),
         }))
     }
 

@@ -163,7 +163,7 @@ impl Family {
     }
 
     /// The table's column list, which has no effect if the publication also has the table's schema.
-    pub(super) fn column_list(&self) -> Option<&[i16]> {
+    pub fn column_list(&self) -> Option<&[i16]> {
         if self.table.schema_entry.is_some() {
             return None;
         }

@@ -19,6 +19,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::store::StateOwner;
 use crate::postgres::store::lease::LEASE_DURATION;
 use crate::postgres::store::state::State;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 /// The time between two writes while events flow.
@@ -127,6 +128,22 @@ impl Ledger {
         let all =
             unsettled.chain(self.mark_queue.waiting()).filter(|unmarked| unmarked.table.oid == oid);
         all.flat_map(|unmarked| &unmarked.rows).map(|row| &*row.identity).collect()
+    }
+
+    /// Lets the rows that were read before their columns were renamed be marked under the new names, so that they are not sent again.
+    pub(super) fn follow_renamed_columns(&mut self, catalog: &Catalog) {
+        let unsettled = self.steps.iter_mut().filter_map(|(_, step)| match step {
+            Step::Page { rows_to_mark, .. } => rows_to_mark.as_mut(),
+            Step::Change(_) | Step::Idle(_) => None,
+        });
+        for rows in unsettled.chain(self.mark_queue.waiting_mut()) {
+            if let Some(current) = catalog.tables.get(&rows.table.oid)
+                && let Some(status_column) = rows.status_column.after_renames(&rows.table, current)
+            {
+                rows.status_column = status_column;
+                rows.table = Arc::clone(current);
+            }
+        }
     }
 
     /// Whether every dispatched event is settled.

@@ -106,6 +106,14 @@ impl MarkQueue {
         self.batches.iter().map(|batch| &batch.page)
     }
 
+    pub(super) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut RowsToMark> {
+        self.batches.iter_mut().map(|batch| {
+            // The change may remove the cause of a failure.
+            batch.next_attempt_at = Instant::now();
+            &mut batch.page
+        })
+    }
+
     /// Drops the batches that fail `is_valid`, for example because their table has changed. Their rows are redelivered.
     pub(super) fn retain(&mut self, is_valid: impl Fn(&RowsToMark) -> bool) {
         self.batches.retain(|batch| is_valid(&batch.page));

@@ -15,6 +15,7 @@ use super::is_table_specific;
 use super::polled_table::AfterFailedRead;
 use super::poller::Poller;
 use crate::config::SourceMode;
+use crate::outbox::MISSING_COLUMN_CODE;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Source, State};
@@ -36,6 +37,10 @@ impl Poller {
             self.wakeup.sync_listener(session, &self.polling).await?;
         }
 
+        if catalog.has_changed_columns_since(&self.catalog) {
+            ledger.follow_renamed_columns(&catalog);
+            self.must_reopen = true;
+        }
         // Rows that wait to be marked cannot be found again if their table was renamed or now identifies rows differently.
         ledger.mark_queue.retain(|rows| {
             let current = catalog.tables.get(&rows.table.oid);
@@ -108,7 +113,9 @@ impl Poller {
         };
         // The error code `CHANGED` says that the table no longer matches its description. `handle_read_result` then treats the failure
         // as the table's, rather than the connection's.
-        wanted.map_err(|failure| failure.code(CHANGED))
+        wanted.map_err(
+            |failure| if failure.error_code().is_some() { failure } else { failure.code(CHANGED) },
+        )
     }
 
     /// Handles the result of a read. After a first failure the table is described again and retried immediately; after
@@ -147,7 +154,9 @@ impl Poller {
         }
 
         let polled = self.tables.entry(table.oid);
-        match polled.on_failed_read(&failure, table.is_named, Instant::now()) {
+        // A migration of one table must not stop the others.
+        let may_halt = table.is_named && failure.error_code() != Some(MISSING_COLUMN_CODE);
+        match polled.on_failed_read(&failure, may_halt, Instant::now()) {
             AfterFailedRead::Retry => return Ok(()),
             AfterFailedRead::Halt => return Err(failure),
             AfterFailedRead::Suspend => {

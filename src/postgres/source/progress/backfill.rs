@@ -50,6 +50,8 @@ pub(super) struct PinnedTables {
     reported: BTreeSet<u32>,
     /// The end of the WAL when a new session became necessary, or `None` while none is.
     ready_at: Option<Lsn>,
+    /// Whether a migration has renamed or dropped a configured column during this session.
+    has_changed_columns: bool,
 }
 
 /// The change of a table's pin that follows from its survey.
@@ -161,6 +163,10 @@ impl PinnedTables {
         permit.backfill_delay = self.backfill_delay(permit);
     }
 
+    pub(super) fn note_changed_columns(&mut self) {
+        self.has_changed_columns = true;
+    }
+
     /// Remembers streamed rows of the watched tables, up to a limit.
     pub(super) fn record_streamed(&mut self, digests: Vec<u64>) {
         let room = MAX_WATCHED_DIGESTS.saturating_sub(self.streamed_digests.distinct_count());
@@ -238,6 +244,7 @@ impl PinnedTables {
     ) -> Option<(ReopenReason, Lsn)> {
         let reason = match state.action(&config.source, catalog) {
             SessionAction::Backfill => Some(ReopenReason::Backfill),
+            _ if self.has_changed_columns => Some(ReopenReason::Rename),
             _ => (!state.renames(catalog).is_empty()).then_some(ReopenReason::Rename),
         };
         if reason.is_none() {

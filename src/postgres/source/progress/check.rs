@@ -247,6 +247,9 @@ impl Tracker {
                     // although the write counters have not moved.
                     self.checkpoints.note_possible_rewrite();
                 }
+                if catalog.has_changed_columns_since(&self.catalog) {
+                    self.pinned.note_changed_columns();
+                }
                 self.catalog = Arc::new(catalog);
                 self.has_new_catalog = true;
             }

@@ -95,7 +95,7 @@ pub struct Permit {
     /// The snapshot and the start time of the last check that verified the catalog.
     pub(super) catalog_check: Option<(PgSnapshot, Instant)>,
     /// The catalog as of that check.
-    pub(super) catalog: Option<Arc<Catalog>>,
+    pub catalog: Option<Arc<Catalog>>,
     /// The period without catalog changes up to that check. It is tracked only with `large_transactions: stream`.
     pub(super) stable_catalog: Option<StableCatalog>,
     /// The value of [`StreamReport::reconnects`] for which a check has verified that no other client moved the slot while the reader was
@@ -128,7 +128,7 @@ pub struct Permit {
 pub enum ReopenReason {
     /// A backfill is ready to start.
     Backfill,
-    /// A table was renamed, and its parked events need the new name.
+    /// A table or its columns were renamed, and its parked events need the new names.
     Rename,
     /// The drain is complete, so polling can start.
     Drained,

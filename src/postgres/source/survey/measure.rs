@@ -116,7 +116,7 @@ impl SurveyRequest {
             INVENTORY_LIMITS.rows
         );
         let statement_limits = Limits::PAGE.with_statement(INVENTORY_TIMEOUT);
-        let query = PageQuery { statement_limits, ..PageQuery::new(rows) };
+        let query = PageQuery { statement_limits, is_for_delivery: false, ..PageQuery::new(rows) };
         let page = query.read(session, &self.table, Some(server_run), INVENTORY_LIMITS).await?;
         if page.continues_after(INVENTORY_LIMITS).is_some() {
             return Ok(SurveyOutcome::TooManyRows);

@@ -15,6 +15,7 @@ use crate::outbox::{Column, Shape, types};
 use crate::postgres::replication::pgoutput::Relation;
 use crate::postgres::replication::publication::UnconfiguredTable;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 /// The way in which the reader treats the rows of a relation.
@@ -22,9 +23,8 @@ use crate::primitives::failure::Failure;
 pub(super) enum TableKind {
     /// The table is configured, and its rows are events of this shape.
     Outbox(Arc<Shape>),
-    /// The table is configured, but Kafka Connect's encodings first need its columns' *declarations*: details from the
-    /// catalog, such as the precision and `NOT NULL`.
-    NeedsDeclarations(Arc<Shape>),
+    /// The table is configured, and its rows have these columns. Its first row makes the reader compare them with the catalog.
+    Unresolved(Box<TableConfig>, Vec<Column>),
     /// The rows should be events but cannot be, for example because a column is missing. They halt the relay.
     Unusable(Failure),
     /// The table is published but not configured, so its rows are ignored.
@@ -37,6 +37,8 @@ pub(super) enum TableKind {
 pub(super) struct Relations {
     /// The inputs of the streaming session, such as the tables to read. It is unrelated to `CREATE SUBSCRIPTION`.
     subscription: Arc<Subscription>,
+    /// The descriptions of the tables as of the session's start, or of the reader's latest lookup.
+    pub(super) catalog: Arc<Catalog>,
     /// Maps each partition to its configured table.
     partitions: HashMap<TableName, TableName>,
     /// The classification of each relation, by OID.
@@ -50,6 +52,7 @@ pub(super) struct Relations {
 impl Relations {
     pub(super) fn new(subscription: Arc<Subscription>) -> Self {
         Self {
+            catalog: Arc::clone(&subscription.catalog),
             partitions: subscription.partitions.clone(),
             subscription,
             kinds: HashMap::new(),
@@ -95,13 +98,7 @@ impl Relations {
                         name,
                         type_oid: self.domains.get(&type_oid).copied().unwrap_or(type_oid),
                     });
-                match Shape::resolve(table, columns.collect()) {
-                    Ok(shape) if self.subscription.source.needs_declarations => {
-                        TableKind::NeedsDeclarations(Arc::new(shape))
-                    }
-                    Ok(shape) => TableKind::Outbox(Arc::new(shape)),
-                    Err(failure) => TableKind::Unusable(with_rename_fix(failure)),
-                }
+                TableKind::Unresolved(Box::new(table.clone()), columns.collect())
             }
         };
 
@@ -112,9 +109,13 @@ impl Relations {
         };
     }
 
-    /// Stores the completed shape of a relation that was [`TableKind::NeedsDeclarations`].
-    pub(super) fn set_declared_shape(&mut self, id: u32, shape: Arc<Shape>) {
-        self.kinds.insert(id, TableKind::Outbox(shape));
+    /// Stores the shape of a relation that was [`TableKind::Unresolved`].
+    pub(super) fn set_shape(&mut self, id: u32, config: &TableConfig, shape: Arc<Shape>) {
+        let kind = match shape.check_required_roles(config) {
+            Ok(()) => TableKind::Outbox(shape),
+            Err(failure) => TableKind::Unusable(failure),
+        };
+        self.kinds.insert(id, kind);
     }
 
     /// Classifies a [`TableKind::Unidentified`] relation by the result of its catalog lookup.
@@ -132,7 +133,8 @@ impl Relations {
         self.kinds.insert(relation.id, kind);
     }
 
-    /// Whether the relation has the OID of a configured table, or the columns that some configured table or pattern requires.
+    /// Whether the relation has the OID of a configured table, or the columns that some configured table or pattern requires
+    /// or, after a rename, actually has.
     fn may_be_outbox(&self, relation: &Relation) -> bool {
         // A configuration with an empty schema describes logical messages, not a table.
         let mut tables =
@@ -140,6 +142,11 @@ impl Relations {
         // The OID is needed because old rows of a configured table may have neither its current name nor its current columns.
         self.subscription.table_names.contains_key(&relation.id)
             || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
+            || self
+                .catalog
+                .tables
+                .values()
+                .any(|table| table.resolver.is_current_for(&relation.columns))
     }
 
     /// Returns the configured table to which the relation belongs. A partition's rows arrive under its own name if they
@@ -161,16 +168,6 @@ impl Relations {
         }
         Some(config_when_written)
     }
-}
-
-/// Extends the fix for a missing column, because rows in the WAL keep the column names with which they were written.
-fn with_rename_fix(failure: Failure) -> Failure {
-    let fix = format!(
-        "{}; if the column was renamed after these rows were written, map its former name until \
-         the relay halts at the newer rows",
-        failure.known_fix().unwrap_or_default()
-    );
-    failure.fix(fix)
 }
 
 pub(super) fn table_name(relation: &Relation) -> TableName {

@@ -22,6 +22,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::outbox_row::{VALUE_ENCODING_SQL, escaped_forms_sql};
 use super::read::decode_event;
 use super::rerouting::rename_tables;
+use super::shapes::StoredShapes;
 use super::stored::{IS_PENDING_DEAD_LETTER, StoredEvent, unescape_string};
 use super::{CopyFilter, EpochHolder};
 use crate::config::PostgresConfig;
@@ -165,7 +166,14 @@ impl EpochHolder {
         );
         let mut filter = CopyFilter::default();
         let add_copy = |stored: &ParkedEvent| filter.add_copy(stored, order_value(table, stored));
-        for_each_event(session, source, Limits::SCAN, &sql, add_copy).await?;
+        for_each_event(
+            session,
+            StoredShapes::new(source, &self.catalog),
+            Limits::SCAN,
+            &sql,
+            add_copy,
+        )
+        .await?;
         if filter.is_empty() {
             return Ok(filter);
         }
@@ -184,7 +192,14 @@ impl EpochHolder {
         );
         let add_end =
             |stored: &ParkedEvent| filter.add_queue_end(stored, order_value(table, stored));
-        for_each_event(session, source, Limits::SCAN, &sql, add_end).await?;
+        for_each_event(
+            session,
+            StoredShapes::new(source, &self.catalog),
+            Limits::SCAN,
+            &sql,
+            add_end,
+        )
+        .await?;
         Ok(filter)
     }
 
@@ -204,7 +219,14 @@ impl EpochHolder {
         );
         let mut digests = Vec::new();
         let add = |stored: &ParkedEvent| digests.push(digest(&stored.event));
-        for_each_event(session, source, Limits::INHERITED, &sql, add).await?;
+        for_each_event(
+            session,
+            StoredShapes::new(source, &self.catalog),
+            Limits::INHERITED,
+            &sql,
+            add,
+        )
+        .await?;
         Ok(digests)
     }
 
@@ -222,7 +244,14 @@ impl EpochHolder {
              ORDER BY commit_lsn, ordinal",
             literal(&self.slot)
         );
-        for_each_event(session, source, Limits::INHERITED, &sql, visit).await
+        for_each_event(
+            session,
+            StoredShapes::new(source, &self.catalog),
+            Limits::INHERITED,
+            &sql,
+            visit,
+        )
+        .await
     }
 
     /// Returns the last place of a stored event whose commit is at or before `limit`.
@@ -408,7 +437,7 @@ fn order_value(table: &Table, stored: &ParkedEvent) -> Option<i64> {
 /// Runs `sql`, which selects rows of `pgoutbox.parked` as JSON, and passes each decoded event to `visit`.
 async fn for_each_event(
     session: &SqlSession,
-    source: &PostgresConfig,
+    mut shapes: StoredShapes<'_>,
     limits: Limits,
     sql: &str,
     mut visit: impl FnMut(&ParkedEvent) + Send,
@@ -416,11 +445,10 @@ async fn for_each_event(
     if sabotage::active(Fault::IgnoreCopies) {
         return Ok(());
     }
-    let mut shape_cache = Vec::new();
     let visit_all = session.for_each_text_row(ERROR_CONTEXT, limits, sql, |row| {
         let stored: StoredEvent<'_> = serde_json::from_str(row.get(0).unwrap_or_default())
             .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
-        visit(&decode_event(source, &stored, &mut shape_cache));
+        visit(&decode_event(&stored, shapes.get(&stored)));
         Ok(())
     });
     visit_all.await

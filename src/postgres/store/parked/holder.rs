@@ -3,13 +3,15 @@
 //! A process that has lost the slot may not know that yet. So whoever takes over first increments the *epoch* in the relay's
 //! row of `pgoutbox.relay`, and each write locks that row and checks that the epoch is still its own.
 
+use std::sync::Arc;
+
 use tokio_postgres::types::ToSql;
 
 use super::text::TextEncoding;
 use crate::outbox::Place;
 use crate::postgres::client::{Limits, SqlSession, functions};
 use crate::postgres::replication::quote::literal;
-use crate::postgres::table::ServerRun;
+use crate::postgres::table::{Catalog, ServerRun};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -36,6 +38,8 @@ pub struct EpochHolder {
     /// Whether the session confirms positions to a slot. A session that only polls must not call PostgreSQL's WAL
     /// functions, because polling has to work on servers that do not offer them.
     pub is_streaming: bool,
+    /// The tables as of the takeover, by which the columns of stored events are interpreted.
+    pub catalog: Arc<Catalog>,
     /// Determines which bytes must be escaped in this database's text columns.
     pub(super) encoding: TextEncoding,
 }
@@ -65,6 +69,7 @@ impl EpochHolder {
             epoch: row.get(0),
             server_run,
             is_streaming: true,
+            catalog: Arc::new(Catalog::of([])),
             encoding,
         };
 

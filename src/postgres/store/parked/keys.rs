@@ -8,9 +8,10 @@ use tokio_postgres::SimpleQueryRow;
 use super::lookup::{place_arrays, rows_at_place_sql};
 use super::stored::unescape_string;
 use crate::config::TableConfig;
-use crate::outbox::{Column, Place, receipt_time_column, time_micros, types};
+use crate::outbox::{Column, ColumnBindings, Place, receipt_time_column, time_micros, types};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
@@ -32,11 +33,13 @@ pub struct StoredIdentity {
 
 /// Returns the identities of the events that the relays with these `slots` have stored at `places`, or of all their events
 /// if that is `None`. `config` looks up a table's configuration, which determines its creation time column.
+/// `description` looks up the table itself, if the caller has it, in case that column was renamed.
 pub async fn stored_identities<'a>(
     session: &SqlSession,
     slots: &[String],
     places: Option<&[Place]>,
     config: impl Fn(&TableName) -> Option<&'a TableConfig>,
+    description: impl Fn(&TableName) -> Option<&'a Table>,
 ) -> Result<Vec<StoredIdentity>, Failure> {
     let slots = text_array(slots);
     let condition = match places {
@@ -78,7 +81,8 @@ pub async fn stored_identities<'a>(
             [0, 1, 2, 3].map(|column| unescape_string(row.get(column).unwrap_or_default()));
         let table = TableName { schema, table };
         let timestamps_json = row.get(4);
-        let created = config(&table).and_then(|config| creation_time(config, timestamps_json?));
+        let created = config(&table)
+            .and_then(|config| creation_time(config, description(&table), timestamps_json?));
         let key = ReceiptKey::new(id.as_bytes(), created);
         let xmin = xmin.parse().unwrap_or_default();
         let is_waiting = row.get(5) == Some("t");
@@ -90,13 +94,18 @@ pub async fn stored_identities<'a>(
 }
 
 /// Picks the event's creation time from `times`, a JSON array with the name, type OID and value of each timestamp column.
-fn creation_time(config: &TableConfig, times: &str) -> Option<Timestamp> {
+fn creation_time(config: &TableConfig, table: Option<&Table>, times: &str) -> Option<Timestamp> {
     let times: Vec<(String, u32, Option<String>)> = serde_json::from_str(times).ok()?;
     let (columns, values): (Vec<_>, Vec<_>) = times
         .into_iter()
         .map(|(name, type_oid, value)| (Column { name: unescape_string(&name), type_oid }, value))
         .unzip();
-    let column_index = receipt_time_column(config, &columns)?;
+    let by_history = table.and_then(|table| {
+        let current = table.shape.columns.get(table.shape.receipt_time?)?;
+        columns.iter().position(|stored| table.resolver.current_name(&stored.name) == current.name)
+    });
+    let column_index =
+        by_history.or_else(|| receipt_time_column(config, &columns, &ColumnBindings::default()))?;
     let value = values.get(column_index)?.as_ref()?;
     time_micros(value.as_bytes()).map(Timestamp::from_micros)
 }

@@ -17,12 +17,13 @@ use tokio_postgres::types::{PgLsn, ToSql};
 
 use super::lookup::{place_arrays, rows_at_place_sql};
 use super::outbox_row;
+use super::shapes::StoredShapes;
 use super::stored::{
     COLUMNS, ColumnReader, StoredEvent, StoredRefusal, StoredRowError, unescape_key,
     unescape_string,
 };
 use crate::config::PostgresConfig;
-use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
+use crate::outbox::{OutboxEvent, Place, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -30,9 +31,6 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedQueueSummary, ParkedTotals};
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
-/// How many of the most recently cached shapes are searched for one that an event can share.
-const MAX_SHAPES_SEARCHED: usize = 32;
-
 /// Selects the first event of each queue, and the number of its events. An event without a key has a queue of its own.
 fn queues_query() -> String {
     // This subquery finds the rows of the slot `$1` at the `commit_lsn` and `ordinal` of `unit`.
@@ -160,6 +158,7 @@ pub async fn load(
     session: &SqlSession,
     slot: &str,
     source: &PostgresConfig,
+    catalog: &Catalog,
     page_starts: &[Place],
     max_events_per_page: usize,
     max_bytes: usize,
@@ -174,12 +173,12 @@ pub async fn load(
     let found = session.query_in_index_order(ERROR_CONTEXT, &pages_query(), &parameters).await?;
 
     let mut pages: Vec<ParkedPage> = Vec::new();
-    let mut shape_cache = Vec::new();
+    let mut shapes = StoredShapes::new(source, catalog);
     for row in &found {
         let LoadedRow { stored, page_index, next } = LoadedRow::decode(row)
             .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
         let Some(first) = page_starts.get(page_index).copied() else { continue };
-        let mut event = decode_event(source, &stored, &mut shape_cache);
+        let mut event = decode_event(&stored, shapes.look_up(session, &stored).await?);
         fetch_omitted(session, source, &stored, &mut event).await?;
         match pages.last_mut().filter(|page| page.first == first) {
             Some(page) => {
@@ -332,12 +331,8 @@ pub(super) async fn fetch_omitted(
     Ok(())
 }
 
-/// Decodes a stored event, without its oversized values. Events with the same columns share a shape from `shape_cache`.
-pub(super) fn decode_event(
-    source: &PostgresConfig,
-    stored: &StoredEvent<'_>,
-    shape_cache: &mut Vec<Arc<Shape>>,
-) -> ParkedEvent {
+/// Decodes a stored event, without its oversized values.
+pub(super) fn decode_event(stored: &StoredEvent<'_>, shape: Arc<Shape>) -> ParkedEvent {
     ParkedEvent {
         place: stored.place(),
         transaction: Transaction {
@@ -345,10 +340,7 @@ pub(super) fn decode_event(
             commit_lsn: stored.commit_lsn,
             commit_time_micros: stored.committed_at.as_micros(),
         },
-        event: OutboxEvent {
-            shape: cached_shape(source, stored, shape_cache),
-            tuple: build_tuple(stored, /* fetched_values */ &[]),
-        },
+        event: OutboxEvent { shape, tuple: build_tuple(stored, /* fetched_values */ &[]) },
         id: unescape_string(&stored.id),
         sink: stored.sink.as_deref().map(unescape_string),
         destination: unescape_string(&stored.destination),
@@ -371,39 +363,4 @@ fn build_tuple(stored: &StoredEvent<'_>, fetched_values: &[Vec<u8>]) -> Tuple {
             fetched_values.next().map_or(Value::Omitted(*length), |value| Value::Text(value))
         }
     }))
-}
-
-/// Returns the shape of the stored event, with the roles of the current configuration.
-fn cached_shape(
-    source: &PostgresConfig,
-    stored: &StoredEvent<'_>,
-    shape_cache: &mut Vec<Arc<Shape>>,
-) -> Arc<Shape> {
-    if let Some(known) =
-        shape_cache.iter().rev().take(MAX_SHAPES_SEARCHED).find(|it| stored.has_shape(it))
-    {
-        return Arc::clone(known);
-    }
-
-    let schema = unescape_string(&stored.table_schema);
-    let table = unescape_string(&stored.table_name);
-    let columns = stored.columns();
-    let shape = Arc::new(match source.table(&schema, &table) {
-        Some(config) => Shape::resolve_lenient(&config, columns),
-        None => {
-            // The table is no longer configured, so none of the five roles has a column.
-            let roles = [const { RoleSource::Missing }; 5];
-            Shape {
-                schema,
-                table,
-                columns,
-                roles,
-                created_at: None,
-                receipt_time: None,
-                declarations: Vec::new(),
-            }
-        }
-    });
-    shape_cache.push(Arc::clone(&shape));
-    shape
 }

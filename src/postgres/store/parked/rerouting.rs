@@ -16,7 +16,7 @@ use tokio_postgres::types::ToSql;
 use tracing::{info, warn};
 
 use super::lookup::rows_at_place_sql;
-use super::renamed_columns::ColumnCache;
+use super::shapes::StoredShapes;
 use super::stored::{COLUMNS, ColumnReader, StoredEvent, StoredRowError};
 use super::text::TextEncoding;
 use super::write::queue_hash_sql;
@@ -62,7 +62,7 @@ pub async fn reroute(
     config: &Config<PostgresConfig>,
 ) -> Result<(), Failure> {
     let mut rerouter = Rerouter::new(&config.to_generic());
-    let mut column_cache = ColumnCache::default();
+    let mut shapes = StoredShapes::new(&config.source, &holder.catalog);
     let mut cursor = START_CURSOR;
     let mut changed_count = 0;
     let mut unmapped_tables = BTreeSet::new();
@@ -72,17 +72,24 @@ pub async fn reroute(
             break;
         }
 
-        let mut shape_cache = Vec::new();
         let mut changes = Vec::new();
         for row in &rows {
             let mut row = PageRow::decode(row)
                 .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
             cursor = (row.stored.commit_lsn, row.stored.ordinal.into(), row.id_hash);
 
-            // Give the row its table's current column names in memory, and learn whether any of them has changed.
-            let is_renamed =
-                column_cache.update_column_names(session, &mut row.stored, holder.encoding).await?;
-            let mut event = read::decode_event(&config.source, &row.stored, &mut shape_cache);
+            // The shape has the table's current column names.
+            let shape = shapes.look_up(session, &row.stored).await?;
+            let is_renamed = !row.stored.has_shape(&shape);
+            if is_renamed {
+                let names = shape
+                    .columns
+                    .iter()
+                    .map(|column| holder.encoding.escape(column.name.as_bytes()));
+                row.stored.column_names = names.map(|name| name.into_owned().into()).collect();
+            }
+            let mut event = read::decode_event(&row.stored, shape);
+
             // An assignment is an event's sink, destination and ordering key. This one follows from the current configuration.
             let mut assignment = rerouter.assign(&event);
             // The route or the key may depend on a value that was too large to store, and must be fetched from the outbox row.

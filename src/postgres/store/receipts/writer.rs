@@ -209,9 +209,14 @@ impl ReceiptWriter {
         places: &[Place],
     ) -> Result<Vec<StoredIdentity>, Failure> {
         let slots = std::slice::from_ref(&self.holder.slot);
-        stored_identities(session, slots, Some(places), |name| {
-            self.source.table_config(&name.schema, &name.table)
-        })
+        let tables = &self.holder.catalog.tables;
+        stored_identities(
+            session,
+            slots,
+            Some(places),
+            |name| self.source.table_config(&name.schema, &name.table),
+            |name| tables.values().map(AsRef::as_ref).find(|table| table.name == *name),
+        )
         .await
     }
 }

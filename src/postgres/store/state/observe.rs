@@ -13,6 +13,8 @@
 //! the read that removes it. From weakest to strongest, that is one pass of polling (`Poll`), a backfill that starts only
 //! if it can preserve the order of events (`Backfill`), or one that starts regardless (`Requested`).
 
+use std::sync::Arc;
+
 use super::{
     Checkpoint, GrantWait, InheritedProgress, LossCause, Membership, Pin, ReceiptLoss, Repair,
     Source, State, TableEntry,
@@ -186,6 +188,13 @@ impl State {
         }
 
         self.edit_entry(table.oid, |entry| {
+            entry.columns = Arc::clone(table.resolver.history());
+            entry.mark =
+                entry.mark.as_ref().map(|status_column| status_column.with_current_name(table));
+            for leftovers in &mut entry.leftovers {
+                leftovers.update_column_name(table);
+            }
+
             entry.order = table.order_attnum();
             entry.xid_column = Some(table.xid_attnum());
             entry.fingerprint.clone_from(&table.fingerprint);

@@ -6,6 +6,7 @@
 //! A [`Progress`] says which rows are processed, by a snapshot of transaction IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use regex::Regex;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClosedGap, Deployment, Exemption, GrantWait, ReceiptPeriod, TableHorizon};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::{Leftovers, Progress, ShardKey, StatusColumn, Table};
+use crate::postgres::table::{ColumnHistory, Leftovers, Progress, ShardKey, StatusColumn, Table};
 use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -126,6 +127,9 @@ pub struct TableEntry {
     /// The rows that need no receipt because theirs was lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exemptions: Vec<Exemption>,
+    /// The names that the columns have had, and which of them the configuration means. It is empty if an earlier release wrote the entry.
+    #[serde(default, with = "shared_history", skip_serializing_if = "ColumnHistory::is_empty")]
+    pub columns: Arc<ColumnHistory>,
 }
 
 /// Says why a table is pinned, and how its missed rows will be read.
@@ -256,6 +260,7 @@ impl TableEntry {
             leftovers: Vec::new(),
             horizon: None,
             exemptions: Vec::new(),
+            columns: Arc::clone(table.resolver.history()),
         }
     }
 }
@@ -284,5 +289,23 @@ impl BackfillTarget {
 
     pub fn is_empty(&self) -> bool {
         self.range.is_none() && !self.has_unordered
+    }
+}
+
+/// Stores a column history as if it were not shared. Entries share it with the catalog, because the registry is copied often.
+mod shared_history {
+    use super::{Arc, ColumnHistory, Deserialize, Serialize};
+
+    pub(super) fn serialize<S: serde::Serializer>(
+        history: &ColumnHistory,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        history.serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: serde::Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Arc<ColumnHistory>, D::Error> {
+        ColumnHistory::deserialize(deserializer).map(Arc::new)
     }
 }

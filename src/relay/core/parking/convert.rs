@@ -173,23 +173,20 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
     StoredQueue { id: QueueId::new(sink, key, first), first, event_count: events as u32, cause }
 }
 
-/// Returns the ordering key that stands for all logical messages with this event's prefix, or `None` if the event is a table row.
+/// Returns the ordering key that stands for all keys of this event's table, or of its prefix if it is a logical message.
 ///
-/// A logical message, which an application writes with `pg_logical_emit_message`, has its real key in its content. If that content is
-/// unreadable, the message could belong to any key. It therefore waits under the prefix's key, and blocks all later messages there.
-pub(in crate::relay::core) fn message_prefix_key(event: &RoutedEvent) -> Option<u64> {
+/// An event whose own key is unknown waits under this key, and so blocks all later events of the table or prefix. That happens to
+/// a logical message with unreadable content, and to a row whose columns are uncertain after a migration.
+pub(in crate::relay::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
     let shape = &event.event.shape;
-    // A logical message has no schema, and has its prefix in place of a table name. Hashing it without any key values
-    // gives one key for the whole prefix.
-    shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]))
+    ordering_hash(&shape.schema, &shape.table, /* parts */ &[])
 }
 
-/// The key whose later events must wait for an event that cannot be routed. For an unreadable logical message, this is
-/// the key of its whole prefix.
+/// The key whose later events must wait for an event that cannot be routed. If its key is unknown, this is the table-wide key.
 pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
-    if event.is_unreadable_message {
-        // This is the same hash as in `message_prefix_key`.
+    if event.has_unknown_key {
+        // This is the same hash as in `table_wide_key`.
         Some(ordering_hash(&shape.schema, &shape.table, &[]))
     } else {
         event.ordering_key

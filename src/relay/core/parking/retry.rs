@@ -187,10 +187,14 @@ impl Parker {
     /// If a queue other than `current_queue` has an event that must precede this one, returns why that queue is blocked.
     /// An example is an earlier event of the same key that has no route.
     fn predecessor_cause(&self, current_queue: QueueId, event: &Unsettled) -> Option<Cause> {
-        // A logical message must also wait behind unreadable messages with its prefix, whose keys are unknown.
-        let prefix = convert::message_prefix_key(&event.event);
-        let group =
-            self.queues.predecessor_group(current_queue, event.queue(), prefix, event.place)?;
+        // The event must also wait behind those of its table whose keys are unknown.
+        let table_wide_key = Some(convert::table_wide_key(&event.event));
+        let group = self.queues.predecessor_group(
+            current_queue,
+            event.queue(),
+            table_wide_key,
+            event.place,
+        )?;
         self.queues.groups.cause(group).cloned()
     }
 

@@ -72,6 +72,7 @@ pub fn placeholder_row(tuple: Tuple) -> OutboxEvent {
         created_at: None,
         receipt_time: None,
         declarations: Vec::new(),
+        bindings: Default::default(),
     };
     OutboxEvent { shape: Arc::new(shape), tuple }
 }

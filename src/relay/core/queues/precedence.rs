@@ -1,9 +1,9 @@
 //! Decides which earlier events an event must wait for. Parking checks this before it lets an event be sent.
 //!
 //! An event waits in the *queue* of its own sink and key. It also waits for earlier *unrouted* events of its key. Routing has
-//! failed for those, so they could belong to any sink, and wait in a queue that has no sink. A logical message
-//! (`pg_logical_emit_message`) also waits for earlier messages with its prefix that could not be parsed, because their keys are
-//! unknown. An event never waits for the events of another sink.
+//! failed for those, so they could belong to any sink, and wait in a queue that has no sink. Finally, it waits for
+//! the earlier events of its table or logical message prefix whose keys are unknown.
+//! An event never waits for the events of another sink.
 //!
 //! A key is *blocked* while it has held or *stored* (parked) events, and it then has an entry in `keys`.
 //! A *group* is the blocked keys that share a failure. A *page* is the stored events of a key that are being retried, and the
@@ -23,16 +23,16 @@ impl Queues {
     /// Finds a queue with an event that must precede the one at `place`, and returns that queue's group.
     ///
     /// `current` is the queue in which the event has been waiting, and is not searched. `target` is its queue under the
-    /// present routes. The two differ if, for example, an unrouted event has gained a route. For a logical message,
-    /// `prefix_key` is the key under which unparsable messages with its prefix wait.
+    /// present routes. The two differ if, for example, an unrouted event has gained a route.
+    /// `table_wide_key` is the key under which its table's events with unknown keys wait.
     pub fn predecessor_group(
         &self,
         current: QueueId,
         target: QueueId,
-        prefix_key: Option<u64>,
+        table_wide_key: Option<u64>,
         place: Place,
     ) -> Option<GroupId> {
-        for key in [Some(target.ordering_key()), prefix_key].into_iter().flatten() {
+        for key in [Some(target.ordering_key()), table_wide_key].into_iter().flatten() {
             // `QueueId::new` uses `place` only to give an event without a key a queue of its own, so it ignores the argument here.
             let routed = QueueId::new(target.sink, Some(key), place);
             for candidate in [routed.unrouted(), routed] {

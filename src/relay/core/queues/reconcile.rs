@@ -141,9 +141,9 @@ impl Queues {
         // If the key has earlier events without a route, this queue waits for them, and joins their group.
         //
         // `predecessor_group` takes the queue in which an event has waited, and its queue under the current routes. Both are `id` here.
-        // Given the prefix of a logical message, it would also look for unparsable messages with that prefix, but the summary has none.
-        let prefix_key = None;
-        let predecessor = self.predecessor_group(id, id, prefix_key, first);
+        // Given a table-wide key, it would also look for events with unknown keys, but the summary has none. The first retry finds those.
+        let table_wide_key = None;
+        let predecessor = self.predecessor_group(id, id, table_wide_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);

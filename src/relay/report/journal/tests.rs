@@ -15,6 +15,7 @@ fn event(id: &str) -> OutboxEvent {
     let column = |name: &str| Column { name: name.to_owned(), type_oid: TEXT_OID };
     let shape = Shape {
         declarations: Vec::new(),
+        bindings: Default::default(),
         schema: "public".to_owned(),
         table: "outbox".to_owned(),
         columns: vec![column("id"), column("payload")],

@@ -48,7 +48,8 @@ impl TableCoverage {
         let (generated, plain): (Vec<&String>, Vec<&String>) =
             columns.iter().partition(|column| self.unpublished_generated_columns.contains(column));
         let mut omitted_columns = plain;
-        omitted_columns.retain(|column| !self.published_columns.contains(column));
+        // A column that no longer exists under this name is not the publication's fault.
+        omitted_columns.retain(|column| self.unpublished_columns.contains(column));
 
         let omission = if let Some(kind) = self.unpublishable_kind() {
             let problem = format!("is {kind}, which PostgreSQL does not replicate");

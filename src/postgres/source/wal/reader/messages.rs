@@ -17,8 +17,8 @@ use tracing::warn;
 
 use super::super::relation::{TableKind, table_name};
 use super::{OpenTransaction, Reader};
-use crate::config::{OnOperation, Operation};
-use crate::outbox::{LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
+use crate::config::{OnOperation, Operation, TableConfig};
+use crate::outbox::{Column, LogicalMessage, OutboxEvent, Position, Shape, Transaction, Tuple};
 use crate::postgres::replication::pgoutput::{Message, Relation};
 use crate::postgres::replication::publication::{self, StreamedTable, UnconfiguredTable};
 use crate::postgres::replication::quote::TableName;
@@ -103,11 +103,12 @@ impl Reader {
     ) -> Result<(), Failure> {
         let shape = match self.relations.get(relation_id) {
             Some(TableKind::Outbox(shape)) => Arc::clone(shape),
-            // The routes need details of the columns, such as their precision, that only the catalog has.
-            Some(TableKind::NeedsDeclarations(shape)) => {
-                let shape = self.load_declarations(shape)?;
-                self.relations.set_declared_shape(relation_id, Arc::clone(&shape));
-                shape
+            Some(TableKind::Unresolved(config, columns)) => {
+                let config = config.clone();
+                let columns = columns.clone();
+                let shape = self.resolve_shape(&config, &columns)?;
+                self.relations.set_shape(relation_id, &config, shape);
+                return self.on_insert(relation_id, column_count, row);
             }
             Some(TableKind::Ignored) => return Ok(()),
             // The name is not configured, but this could be a new partition or a renamed outbox. Look it up, and then start over.
@@ -247,6 +248,30 @@ impl Reader {
             Ok(lookup_result)
         };
         self.look_up(&name, lookup)
+    }
+
+    /// Returns the shape of the rows that a Relation message has announced with these `columns`. If they differ from the table's
+    /// last description, this blocks to describe it again, because only the catalog can tell a rename from a replacement.
+    fn resolve_shape(
+        &mut self,
+        config: &TableConfig,
+        columns: &[Column],
+    ) -> Result<Arc<Shape>, Failure> {
+        let source = &self.subscription.source;
+        // A session without stored state has no tracker that reads the catalog, so it relies on the reader's own lookups.
+        let mut catalog =
+            self.progress.permit().catalog.as_ref().unwrap_or(&self.relations.catalog);
+        if !catalog.is_current_for(config, columns) {
+            let mut refreshed = Catalog::clone(catalog);
+            self.look_up(&TableName::from(config), async {
+                let session = self.subscription.connect().await?;
+                refreshed.refresh_table(&session, source, config).await
+            })?;
+            self.relations.catalog = Arc::new(refreshed);
+            catalog = &self.relations.catalog;
+        }
+        let shape = catalog.shape_of(source, config, columns);
+        if source.needs_declarations { self.load_declarations(&shape) } else { Ok(Arc::new(shape)) }
     }
 
     /// Returns `shape` with its columns' *declarations*: details from the catalog, such as the precision and `NOT NULL`, which

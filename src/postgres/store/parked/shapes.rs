@@ -1,0 +1,95 @@
+//! Builds the shapes of stored events under the current configuration. An event is stored with the names of its columns, which
+//! a migration may have changed since.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use super::stored::{StoredEvent, unescape_string};
+use crate::config::{PostgresConfig, TableConfig};
+use crate::outbox::{ColumnBindings, RoleSource, Shape};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::Catalog;
+use crate::primitives::failure::Failure;
+
+/// The cache is searched for every event, so it must stay small.
+const MAX_CACHED_SHAPES: usize = 32;
+
+/// Resolves and caches the shapes for one pass over stored events.
+pub(super) struct StoredShapes<'a> {
+    source: &'a PostgresConfig,
+    catalog: Cow<'a, Catalog>,
+    /// The tables that this pass has described again.
+    refreshed: HashSet<TableName>,
+    /// Each pair is a shape with the names as they are stored, and the resolved shape.
+    cache: Vec<(Shape, Arc<Shape>)>,
+}
+
+impl<'a> StoredShapes<'a> {
+    pub(super) fn new(source: &'a PostgresConfig, catalog: &'a Catalog) -> Self {
+        Self {
+            source,
+            catalog: Cow::Borrowed(catalog),
+            refreshed: HashSet::new(),
+            cache: Vec::new(),
+        }
+    }
+
+    /// Returns the event's shape. Its table is described again if the event may be from a migration that the catalog has missed.
+    pub(super) async fn look_up(
+        &mut self,
+        session: &SqlSession,
+        stored: &StoredEvent<'_>,
+    ) -> Result<Arc<Shape>, Failure> {
+        if let Some(shape) = self.cached(stored) {
+            return Ok(shape);
+        }
+        let is_logical_message = stored.table_schema.is_empty();
+        if !is_logical_message
+            && let Some(config) = self.config_of(stored)
+            && !self.catalog.is_current_for(&config, &stored.columns())
+            && self.refreshed.insert(TableName::from(&config))
+        {
+            Box::pin(self.catalog.to_mut().refresh_table(session, self.source, &config)).await?;
+        }
+        Ok(self.get(stored))
+    }
+
+    /// Returns the event's shape according to the catalog as it is.
+    pub(super) fn get(&mut self, stored: &StoredEvent<'_>) -> Arc<Shape> {
+        if let Some(shape) = self.cached(stored) {
+            return shape;
+        }
+        let as_stored = Shape {
+            schema: unescape_string(&stored.table_schema),
+            table: unescape_string(&stored.table_name),
+            columns: stored.columns(),
+            roles: [const { RoleSource::Missing }; 5],
+            created_at: None,
+            receipt_time: None,
+            declarations: Vec::new(),
+            bindings: ColumnBindings::default(),
+        };
+        let shape = Arc::new(match self.config_of(stored) {
+            Some(config) => self.catalog.shape_of(self.source, &config, &as_stored.columns),
+            // The table is no longer configured, so no role has a column.
+            None => as_stored.clone(),
+        });
+        self.cache.push((as_stored, Arc::clone(&shape)));
+        if self.cache.len() > MAX_CACHED_SHAPES {
+            self.cache.remove(0);
+        }
+        shape
+    }
+
+    fn cached(&self, stored: &StoredEvent<'_>) -> Option<Arc<Shape>> {
+        let (_, shape) = self.cache.iter().rfind(|(as_stored, _)| stored.has_shape(as_stored))?;
+        Some(Arc::clone(shape))
+    }
+
+    fn config_of(&self, stored: &StoredEvent<'_>) -> Option<TableConfig> {
+        self.source
+            .table(&unescape_string(&stored.table_schema), &unescape_string(&stored.table_name))
+    }
+}

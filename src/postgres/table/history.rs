@@ -1,0 +1,259 @@
+//! Follows the columns of an outbox table through the application's migrations, without I/O.
+//!
+//! A rename keeps a column's *number*, `pg_attribute.attnum`, whereas a dropped and added column gets a new one. The history
+//! records the names that each number has had, and the number that each configured name means. The catalog updates it whenever it
+//! describes a table, and the relay stores it with the table's progress.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `used` | Lists the column names that the configuration refers to |
+//! | `numbering` | Finds the numbers of a streamed or parked row's columns, of which only the names are known |
+//! | `binding` | Finds the row's column for each configured name, or the reason to hold the row |
+//! | `advice` | Words those reasons and their fixes |
+//! | `stored` | Reads the stored histories |
+
+mod used;
+mod numbering;
+mod advice;
+mod binding;
+mod stored;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::binding::ColumnResolver;
+pub(super) use self::stored::StoredHistories;
+use self::used::UsedName;
+use crate::config::FormerColumns;
+use crate::outbox::Column;
+
+/// Rows have 32-bit transaction IDs, which can be compared only within a limited distance.
+const MAX_COMPARABLE_XID_AGE: u64 = 1 << 30;
+
+/// What the relay has observed of one table's columns. It is stored as JSON, so the field names must not change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ColumnHistory {
+    /// The names that each column has had, with the latest one last. A negative number stands for a column that existed only in
+    /// the table which this one has replaced.
+    names: BTreeMap<i16, Vec<String>>,
+    /// The dropped columns, each with the server's next transaction ID when the drop was observed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    dropped: BTreeMap<i16, u64>,
+    /// The highest number that was recorded when the latest drop was observed. A later column may be a replacement.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_number_before_drop: Option<i16>,
+    /// The column that each name in the configuration means.
+    uses: BTreeMap<String, i16>,
+    /// The same for the names that only earlier configurations had.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    former_uses: BTreeMap<String, i16>,
+    /// The columns that came into use in place of a dropped one, each with that column's value in `dropped`. In an older row,
+    /// their NULL may stand for a value that the drop has destroyed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    successors: BTreeMap<i16, u64>,
+    /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
+    /// written for one migration does not silently decide the next.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    former_columns: FormerColumns,
+}
+
+/// A table's columns as the catalog has them now.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CurrentColumns {
+    pub(super) by_number: BTreeMap<i16, Column>,
+    /// The columns that streamed rows may lack: the generated ones, and those outside the publication's column list.
+    pub(super) unpublished: Vec<i16>,
+    /// The highest number that the table has ever assigned.
+    pub(super) last_number: i16,
+    /// Whether the table has partitions or inheritance children, whose columns can be in another order.
+    pub(super) has_children: bool,
+    /// The server's next transaction ID.
+    pub(super) next_xid: u64,
+}
+
+impl CurrentColumns {
+    fn number_of(&self, name: &str) -> Option<i16> {
+        self.by_number.iter().find(|(_, column)| column.name == name).map(|(number, _)| *number)
+    }
+
+    fn name_of(&self, number: i16) -> Option<&str> {
+        Some(&self.by_number.get(&number)?.name)
+    }
+
+    fn contains(&self, number: i16) -> bool {
+        self.by_number.contains_key(&number)
+    }
+
+    fn type_of(&self, number: i16) -> Option<u32> {
+        Some(self.by_number.get(&number)?.type_oid)
+    }
+}
+
+impl ColumnHistory {
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    /// Records the current names of the columns, and which columns are gone.
+    fn record_columns(&mut self, current: &CurrentColumns) {
+        for number in self.names.keys().filter(|number| !current.contains(**number)) {
+            if let Entry::Vacant(newly_dropped) = self.dropped.entry(*number) {
+                newly_dropped.insert(current.next_xid);
+                self.last_number_before_drop = self.names.keys().max().copied();
+            }
+        }
+        for (number, column) in &current.by_number {
+            let names = self.names.entry(*number).or_default();
+            names.retain(|name| *name != column.name);
+            names.push(column.name.clone());
+        }
+    }
+
+    /// Returns the history after an observation of the `current` columns under a configuration with the `used` names.
+    /// An ambiguous name keeps its previous column, so it stays ambiguous until the configuration or the table changes.
+    fn observe(
+        &self,
+        current: &CurrentColumns,
+        used: &[UsedName],
+        former_columns: &FormerColumns,
+    ) -> Self {
+        let mut next =
+            Self { uses: BTreeMap::new(), former_columns: former_columns.clone(), ..self.clone() };
+        next.record_columns(current);
+
+        for UsedName { name, purpose, .. } in used {
+            let is_decided = !purpose.affects_events()
+                || former_columns.get(name) != self.former_columns.get(name);
+            let number = match current.number_of(name) {
+                Some(number) if is_decided || !self.is_ambiguous(name, number, current, used) => {
+                    Some(number)
+                }
+                _ => self.previous_column(name, current),
+            };
+            if let Some(number) = number {
+                next.uses.insert(name.clone(), number);
+            }
+        }
+        next.former_uses.extend(self.uses.clone());
+        next.former_uses.retain(|name, _| !next.uses.contains_key(name));
+
+        let newly_used =
+            next.uses.values().filter(|number| !self.uses.values().any(|it| it == *number));
+        for number in newly_used {
+            // Only a column that was added after the dropped one can have replaced it.
+            let older_columns = self.uses.values().filter(|older| *older < number);
+            if let Some(dropped_at) =
+                older_columns.filter_map(|older| next.dropped.get(older)).max()
+            {
+                next.successors.insert(*number, *dropped_at);
+            }
+        }
+        next.successors
+            .retain(|_, dropped_at| current.next_xid < *dropped_at + MAX_COMPARABLE_XID_AGE);
+        next
+    }
+
+    /// Returns the column that `name` has meant so far. A name that has left the configuration no longer means a dropped column.
+    fn previous_column(&self, name: &str, current: &CurrentColumns) -> Option<i16> {
+        let former = self.former_uses.get(name).filter(|number| current.contains(**number));
+        self.uses.get(name).or(former).copied()
+    }
+
+    /// Whether `name`, which now belongs to the column `new`, could still be meant for its previous column. Otherwise the new column
+    /// is a plain replacement, as when a migration builds a `bigint` ID beside the old one and then gives it the old name.
+    fn is_ambiguous(
+        &self,
+        name: &str,
+        new: i16,
+        current: &CurrentColumns,
+        used: &[UsedName],
+    ) -> bool {
+        let Some(&old) = self.uses.get(name).filter(|old| **old != new) else { return false };
+        let Some(name_of_old) = current.name_of(old) else { return false };
+
+        let has_another_use = used.iter().any(|other| {
+            other.purpose.affects_events() && self.uses.get(&other.name) == Some(&new)
+        });
+        let are_names_swapped =
+            self.has_had_name(new, name_of_old) && current.type_of(old) == current.type_of(new);
+        let was_following_rename = self.latest_name(old) != Some(name);
+        let has_had_no_other_name = self.names.get(&new).is_none_or(|names| *names == [name]);
+        has_another_use || are_names_swapped || (was_following_rename && has_had_no_other_name)
+    }
+
+    fn has_had_name(&self, number: i16, name: &str) -> bool {
+        self.names.get(&number).is_some_and(|names| names.iter().any(|it| it == name))
+    }
+
+    fn latest_name(&self, number: i16) -> Option<&str> {
+        Some(self.names.get(&number)?.last()?)
+    }
+
+    /// Returns the column that this or an earlier configuration has meant by `name`.
+    fn ever_used_column(&self, name: &str) -> Option<i16> {
+        self.uses.get(name).or(self.former_uses.get(name)).copied()
+    }
+
+    /// Transfers the history to a table whose columns have other numbers, by matching the columns' latest names. A restored dump
+    /// also keeps the columns in order, so with `is_restored`, position identifies those that were renamed just before the dump.
+    fn renumbered(&self, current: &CurrentColumns, is_restored: bool) -> Self {
+        let mut blank = Self::default();
+        blank.record_columns(current);
+        let old_numbers: Vec<i16> =
+            self.names.keys().copied().filter(|it| !self.dropped.contains_key(it)).collect();
+        let old_names: Vec<&str> =
+            old_numbers.iter().map(|it| self.latest_name(*it).unwrap_or_default()).collect();
+        let candidates = numbering::candidates(&blank, current, &old_names);
+
+        // A column without a counterpart gets a negative number.
+        let mut new_numbers: BTreeMap<i16, i16> =
+            self.names.keys().copied().zip(i16::MIN..).collect();
+        for ((old, name), candidates) in old_numbers.iter().zip(old_names).zip(candidates) {
+            if let [new] = candidates[..]
+                && (is_restored || current.name_of(new) == Some(name))
+            {
+                new_numbers.insert(*old, new);
+            }
+        }
+
+        let renumber = |old: &i16| new_numbers.get(old).copied().unwrap_or_default();
+        let renumber_uses = |uses: &BTreeMap<String, i16>| {
+            uses.iter().map(|(name, old)| (name.clone(), renumber(old))).collect()
+        };
+        Self {
+            names: self.names.iter().map(|(old, names)| (renumber(old), names.clone())).collect(),
+            dropped: BTreeMap::new(),
+            last_number_before_drop: None,
+            uses: renumber_uses(&self.uses),
+            former_uses: renumber_uses(&self.former_uses),
+            // The copied rows have new transaction IDs, so any of them may precede the drop.
+            successors: self
+                .successors
+                .keys()
+                .map(|old| (renumber(old), current.next_xid))
+                .collect(),
+            former_columns: self.former_columns.clone(),
+        }
+    }
+
+    /// Returns the initial history of another table of the same pattern. A tenant that is created after a rename only ever has the
+    /// new name, while the configuration may still have the old one.
+    pub(super) fn for_sibling(&self, sibling: &CurrentColumns) -> Self {
+        let mut history = Self::default();
+        for (name, number) in &self.uses {
+            if sibling.number_of(name).is_none()
+                && let Some(number) =
+                    self.latest_name(*number).and_then(|latest| sibling.number_of(latest))
+            {
+                history.names.insert(number, vec![name.clone()]);
+                history.uses.insert(name.clone(), number);
+            }
+        }
+        history
+    }
+}

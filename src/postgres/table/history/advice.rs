@@ -1,0 +1,158 @@
+//! Words the problems that a migration can cause for a configured column. Each fix has the table's complete `former_columns`
+//! setting, so that an operator can paste it and needs only one reload.
+
+use super::used::{Purpose, UsedName};
+use crate::config::{FormerColumns, TableConfig};
+use crate::outbox::ColumnHold;
+use crate::postgres::replication::quote::TableName;
+use crate::primitives::failure::Failure;
+
+/// Why the value for a configured name is unknown.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ColumnProblem<'a> {
+    /// The column was dropped. `successor` is an unused, newer column that may have replaced it.
+    Dropped { successor: Option<&'a str> },
+    /// The row is older than the column. `predecessor` is the row's column that may have its value.
+    NotInRow { predecessor: Option<&'a str> },
+    /// The name has passed to another column, and the previous one is called `other_name`.
+    Ambiguous { other_name: &'a str },
+}
+
+/// Describes the first of `problems`, and proposes a setting that resolves all of them. Returns `None` if there are none.
+pub(super) fn hold(
+    config: &TableConfig,
+    problems: &[(&UsedName, ColumnProblem<'_>)],
+) -> Option<ColumnHold> {
+    let (UsedName { name, purpose, .. }, problem) = problems.first()?;
+    let table = TableName::from(config);
+    let mut proposal = config.former_columns.clone();
+    for (used, problem) in problems {
+        propose(&mut proposal, &used.name, *problem);
+    }
+    let apply = apply_setting(config, &proposal);
+    let or_null = match purpose {
+        Purpose::Required => String::new(),
+        _ => format!("; to send NULL instead, use the entry `{}: null`", yaml_name(name)),
+    };
+
+    let message = match problem {
+        ColumnProblem::Dropped { .. } => format!(
+            "table `{table}` has no column `{name}` any more, but the configuration uses it"
+        ),
+        ColumnProblem::NotInRow { .. } => {
+            format!("older rows of table `{table}` have no column `{name}`")
+        }
+        ColumnProblem::Ambiguous { other_name } => format!(
+            "column `{name}` of table `{table}` is ambiguous: it was renamed to `{other_name}`, and another column took its name"
+        ),
+    };
+    let fix = match problem {
+        ColumnProblem::Dropped { successor: Some(new) } => {
+            format!("if `{new}` replaces `{name}`, {apply}{or_null}")
+        }
+        ColumnProblem::NotInRow { predecessor: Some(old) } => {
+            format!("if `{name}` replaces `{old}`, {apply}{or_null}")
+        }
+        ColumnProblem::Ambiguous { other_name } => format!(
+            "if the application still writes this value to `{name}`, {apply}; if it now writes it to `{other_name}`, \
+             use that name in the configuration, with the entry `{}: {}` in `former_columns`",
+            yaml_name(other_name),
+            yaml_name(name)
+        ),
+        _ if *purpose == Purpose::Required => format!(
+            "name the new and the old column of this value with `former_columns: {{NEW: OLD}}` for `{table}`, and reload the relay"
+        ),
+        _ => format!("to send NULL in its place, {apply}"),
+    };
+    Some(ColumnHold { message, fix })
+}
+
+/// Changes `proposal` so that it resolves `problem` for the configured `name`.
+fn propose(proposal: &mut FormerColumns, name: &str, problem: ColumnProblem<'_>) {
+    let own_name = Some(name.to_owned());
+    match problem {
+        ColumnProblem::Dropped { successor: Some(successor) } => {
+            proposal.insert(successor.to_owned(), own_name)
+        }
+        ColumnProblem::Dropped { successor: None } => {
+            proposal.insert(end_of_chain(proposal, name).to_owned(), None)
+        }
+        ColumnProblem::NotInRow { predecessor } => {
+            proposal.insert(end_of_chain(proposal, name).to_owned(), predecessor.map(str::to_owned))
+        }
+        // Only a change of the entry resolves an ambiguity, and removing this one has the same effect on rows.
+        ColumnProblem::Ambiguous { .. } if proposal.get(name) == Some(&own_name) => {
+            proposal.remove(name)
+        }
+        ColumnProblem::Ambiguous { .. } => proposal.insert(name.to_owned(), own_name),
+    };
+}
+
+/// Returns `name` and its predecessors. With `{c: b, b: a}`, those of `c` are `b` and `a`. A cycle is cut off.
+pub(super) fn chain<'a>(
+    former_columns: &'a FormerColumns,
+    name: &'a str,
+) -> impl Iterator<Item = &'a str> {
+    std::iter::successors(Some(name), |name| former_columns.get(*name)?.as_deref())
+        .take(former_columns.len() + 1)
+}
+
+fn end_of_chain<'a>(former_columns: &'a FormerColumns, name: &'a str) -> &'a str {
+    chain(former_columns, name).last().unwrap_or(name)
+}
+
+/// Whether `former_columns` accepts NULL for the rows that have neither `name` nor any of its predecessors.
+pub(super) fn accepts_null(former_columns: &FormerColumns, name: &str) -> bool {
+    former_columns.get(end_of_chain(former_columns, name)) == Some(&None)
+}
+
+/// Describes rows that have NULL in the column `name`, because they were written to a column that it has replaced.
+pub(super) fn lost_values(config: &TableConfig, name: &str, all_affected: &[&str]) -> Failure {
+    let mut proposal = config.former_columns.clone();
+    for affected in all_affected {
+        propose(&mut proposal, affected, ColumnProblem::NotInRow { predecessor: None });
+    }
+    let table = TableName::from(config);
+    Failure::fixable(format!(
+        "older rows of table `{table}` have NULL in `{name}`, which replaces a dropped column"
+    ))
+    .fix(format!(
+        "fill in `{name}` in those rows; or to send them with NULL, {}",
+        apply_setting(config, &proposal)
+    ))
+}
+
+/// Describes a configured name whose column the relay has followed to `new_name`.
+pub(super) fn outdated_name(config: &TableConfig, used: &UsedName, new_name: &str) -> Failure {
+    let name = &used.name;
+    let table = TableName::from(config);
+    let change = match used.role {
+        Some(role) => {
+            format!("add `{}: {}` to the `columns` of `{table}`", role.name(), yaml_name(new_name))
+        }
+        None => format!("replace `{name}` with `{new_name}` in the configuration"),
+    };
+    Failure::fixable(format!("column `{name}` of table `{table}` is now `{new_name}`; the relay follows it, and events are unchanged"))
+        .fix(format!("{change}, and reload the relay"))
+}
+
+fn apply_setting(config: &TableConfig, former_columns: &FormerColumns) -> String {
+    let entry = |(name, former): (&String, &Option<String>)| {
+        format!("{}: {}", yaml_name(name), former.as_deref().map_or("null".to_owned(), yaml_name))
+    };
+    let entries: Vec<String> = former_columns.iter().map(entry).collect();
+    format!(
+        "set `former_columns: {{{}}}` for `{}` and reload the relay",
+        entries.join(", "),
+        TableName::from(config)
+    )
+}
+
+/// Quotes a column's name unless YAML reads it as plain text. A JSON string is also valid YAML.
+fn yaml_name(name: &str) -> String {
+    let is_word = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let is_keyword =
+        ["null", "true", "false"].iter().any(|keyword| name.eq_ignore_ascii_case(keyword));
+    if is_word && !is_keyword { name.to_owned() } else { serde_json::Value::from(name).to_string() }
+}

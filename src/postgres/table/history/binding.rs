@@ -1,0 +1,371 @@
+//! Builds the shape of a row that may have been written under any earlier definition of its table.
+//!
+//! The row's columns get today's names, so that the rest of the relay can compare it with the table. Each configured name is then
+//! *bound* to one of them. If that is not possible, the row keeps its names, and its shape has a *hold*: the event and the later
+//! events of its table wait until the setting `former_columns` decides. A missing column is never silently read as NULL.
+//!
+//! A column's *number* is its `pg_attribute.attnum`, and its *index* is its position in a row.
+
+use std::sync::Arc;
+
+use super::advice::{self, ColumnProblem};
+use super::used::{DETECTED_COLUMNS, Purpose, UsedName, used_names};
+use super::{ColumnHistory, CurrentColumns, numbering};
+use crate::config::{PostgresConfig, TableConfig};
+use crate::outbox::{Binding, Column, ColumnBindings, Role, Shape, Tuple, Value};
+use crate::primitives::failure::Failure;
+
+/// Relates one table's configuration to its current and earlier columns.
+#[derive(Debug)]
+pub struct ColumnResolver {
+    config: TableConfig,
+    current: CurrentColumns,
+    used: Vec<UsedName>,
+    /// The history, including the observation of `current`.
+    history: Arc<ColumnHistory>,
+}
+
+/// The columns of a row, with the numbers that each of them can have.
+struct NumberedRow<'a> {
+    names: Vec<&'a str>,
+    candidates: Vec<Vec<i16>>,
+}
+
+impl<'a> NumberedRow<'a> {
+    fn index_of_name(&self, name: &str) -> Option<usize> {
+        self.names.iter().position(|it| *it == name)
+    }
+
+    /// Returns the index of the column that certainly has this number.
+    fn index_of_number(&self, number: i16) -> Option<usize> {
+        self.candidates.iter().position(|candidates| *candidates == [number])
+    }
+
+    /// Returns the names of the columns that can have this number.
+    fn possible_names(&self, number: i16) -> impl Iterator<Item = &'a str> {
+        let columns = self.names.iter().zip(&self.candidates);
+        columns.filter(move |(_, candidates)| candidates.contains(&number)).map(|(name, _)| *name)
+    }
+}
+
+impl ColumnResolver {
+    pub(in crate::postgres::table) fn new(
+        source: &PostgresConfig,
+        config: TableConfig,
+        current: CurrentColumns,
+        previous: &ColumnHistory,
+    ) -> Self {
+        let shard_column =
+            source.sharding.has_multiple_shards().then(|| source.sharding.hash_column(&config));
+        let used = used_names(&config, &source.routes, shard_column, previous, &current);
+        let history = Arc::new(previous.observe(&current, &used, &config.former_columns));
+        Self { config, current, used, history }
+    }
+
+    pub fn history(&self) -> &Arc<ColumnHistory> {
+        &self.history
+    }
+
+    /// Returns today's name of the column that has `name`, or else that was configured under it.
+    pub fn current_name<'a>(&'a self, name: &'a str) -> &'a str {
+        let number = self.current.number_of(name).or_else(|| self.history.ever_used_column(name));
+        number.and_then(|it| self.current.name_of(it)).unwrap_or(name)
+    }
+
+    /// Whether a configured name that `earlier` knew has passed to another column, or its column was renamed or dropped.
+    pub fn has_changed_since(&self, earlier: &Self) -> bool {
+        let shares_history = |name: &String| self.history.uses.contains_key(name);
+        earlier.history.uses.iter().filter(|(name, _)| shares_history(name)).any(
+            |(name, number)| {
+                self.current.name_of(*number) != earlier.current.name_of(*number)
+                    || self.current.number_of(name) != earlier.current.number_of(name)
+            },
+        )
+    }
+
+    /// Whether a row with these columns shows no sign of a migration that this resolver does not know, other than added columns.
+    pub fn is_current_for(&self, columns: &[Column]) -> bool {
+        let mut row = columns.iter().peekable();
+        let has_all_columns = self.current.by_number.iter().all(|(number, column)| {
+            row.next_if(|it| it.name == column.name).is_some()
+                || self.current.unpublished.contains(number)
+        });
+        // An added column matters if it takes a name that has meant another column.
+        has_all_columns && row.all(|added| self.history.ever_used_column(&added.name).is_none())
+    }
+
+    /// Returns the shape of the rows that are read from the table now.
+    pub fn current_shape(&self) -> Shape {
+        let columns: Vec<Column> = self.current.by_number.values().cloned().collect();
+        let row = self.current_row();
+        let bound = self.bind_all(&row);
+        let hold = advice::hold(&self.config, &self.problems(&row, &bound));
+        let names = self.aliases(&columns, &bound);
+        Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold })
+    }
+
+    /// Returns the shape of a streamed or parked row that was written with these columns.
+    pub fn shape_of(&self, written: &[Column]) -> Shape {
+        let names: Vec<&str> = written.iter().map(|column| column.name.as_str()).collect();
+        let row = NumberedRow {
+            candidates: numbering::candidates(&self.history, &self.current, &names),
+            names,
+        };
+        let bound = self.bind_all(&row);
+        let hold = advice::hold(&self.config, &self.problems(&row, &bound));
+
+        let mut columns = written.to_vec();
+        if hold.is_none() {
+            for (column, name) in columns.iter_mut().zip(self.todays_names(&row, &bound)) {
+                column.name = name;
+            }
+        }
+        let names = self.aliases(&columns, &bound);
+        Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold })
+    }
+
+    /// Returns a warning for each name that the configuration should update.
+    pub fn outdated_names(&self) -> Vec<Failure> {
+        let mut warnings = Vec::new();
+        for used in &self.used {
+            let name = used.name.as_str();
+            let new_name = self.current_name(name);
+            let is_still_default = used.role.is_some_and(|role| {
+                !self.config.columns.contains_key(role.name())
+                    && role.default_columns().contains(&new_name)
+            });
+            // No setting can name a detected column, and `former_columns` has old names on purpose.
+            let needs_no_update = used.purpose == Purpose::Alternative
+                || (used.purpose == Purpose::Auxiliary && DETECTED_COLUMNS.contains(&name));
+            if new_name != name && !is_still_default && !needs_no_update {
+                warnings.push(advice::outdated_name(&self.config, used, new_name));
+            }
+        }
+        warnings
+    }
+
+    /// Fails if a row that was read from the table has NULL where a migration has dropped its value. Each of `rows` comes with the
+    /// ID of the transaction that wrote it.
+    pub fn check_for_lost_values<'a>(
+        &self,
+        rows: impl Iterator<Item = (u32, &'a Tuple)> + Clone,
+    ) -> Result<(), Failure> {
+        let mut affected = Vec::new();
+        for (number, dropped_at) in &self.history.successors {
+            let row = self.current_row();
+            let Some((index, name)) =
+                row.index_of_number(*number).zip(self.current.name_of(*number))
+            else {
+                continue;
+            };
+            let is_in_event = self
+                .used
+                .iter()
+                .any(|used| used.purpose.affects_events() && self.find(&row, used) == Some(index));
+            // Transaction IDs wrap around, so the sign of their difference says which is older.
+            let precedes_drop = |xid: u32| xid.wrapping_sub(*dropped_at as u32).cast_signed() < 0;
+            if is_in_event
+                && !advice::accepts_null(&self.config.former_columns, name)
+                && rows.clone().any(|(xid, tuple)| {
+                    precedes_drop(xid) && tuple.value(index) == Some(Value::Null)
+                })
+            {
+                affected.push(name);
+            }
+        }
+        match affected.first() {
+            Some(name) => Err(advice::lost_values(&self.config, name, &affected)),
+            None => Ok(()),
+        }
+    }
+
+    fn current_row(&self) -> NumberedRow<'_> {
+        NumberedRow {
+            names: self.current.by_number.values().map(|column| column.name.as_str()).collect(),
+            candidates: self.current.by_number.keys().map(|number| vec![*number]).collect(),
+        }
+    }
+
+    /// Returns the binding of each name in `self.used`, or `None` where the row has no value for it.
+    fn bind_all(&self, row: &NumberedRow<'_>) -> Vec<Option<Binding>> {
+        let bind = |used: &UsedName| match self.find(row, used) {
+            Some(index) => Some(Binding::Column(index)),
+            None if used.purpose == Purpose::Required => None,
+            None => advice::accepts_null(&self.config.former_columns, &used.name)
+                .then_some(Binding::Null),
+        };
+        self.used.iter().map(bind).collect()
+    }
+
+    /// Returns the index of the row's column for a configured name.
+    fn find(&self, row: &NumberedRow<'_>, used: &UsedName) -> Option<usize> {
+        let name = used.name.as_str();
+        let former_columns = &self.config.former_columns;
+        if let Some(number) = self.history.uses.get(name) {
+            // The column has its configured name in this row. If it has been renamed since, today's name is as good.
+            let is_renamed = self.current.number_of(name).is_none();
+            let is_expected = |it: &&str| {
+                *it == name || (is_renamed && self.current.name_of(*number) == Some(it))
+            };
+            if let Some(found) = row.possible_names(*number).find(is_expected) {
+                return row.index_of_name(found);
+            }
+        }
+
+        // `former_columns` applies in both directions, so that it works before and after the configuration gets the new name.
+        let predecessors = || advice::chain(former_columns, name).skip(1);
+        let successors = former_columns
+            .keys()
+            .map(String::as_str)
+            .filter(|it| advice::chain(former_columns, it).any(|old| old == name));
+        // A role falls back to its default names, unless it is mapped and such a column has never been used.
+        let is_mapped = used.role.is_some_and(|role| self.config.columns.contains_key(role.name()));
+        let default_names = used.role.into_iter().flat_map(Role::default_columns);
+        let mut default_names =
+            default_names.filter(|it| !is_mapped || self.history.former_uses.contains_key(*it));
+
+        let mut related = [name].into_iter().chain(predecessors()).chain(successors);
+        predecessors()
+            .find_map(|it| row.index_of_name(it))
+            .or_else(|| related.find_map(|it| self.follow(row, it)))
+            .or_else(|| default_names.find_map(|it| self.follow(row, it)))
+    }
+
+    /// Returns the index of the row's column for `name`, according to the history alone.
+    ///
+    /// If one column had the name when the row was written, and another has it now, the first one has the value. The exception is
+    /// a second column that the relay was already using under its earlier name.
+    fn follow(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
+        let by_name = row.index_of_name(name);
+        let Some(number) = self.history.ever_used_column(name) else { return by_name };
+        let by_number = row.index_of_number(number);
+        let was_in_use =
+            row.possible_names(number).any(|it| self.history.ever_used_column(it) == Some(number));
+        if was_in_use { by_number.or(by_name) } else { by_name.or(by_number) }
+    }
+
+    /// Returns the reasons to hold the row. `bound` is the result of [`Self::bind_all`].
+    fn problems<'a>(
+        &'a self,
+        row: &NumberedRow<'a>,
+        bound: &[Option<Binding>],
+    ) -> Vec<(&'a UsedName, ColumnProblem<'a>)> {
+        // These are the row's columns that were used, have been dropped, and supply no configured name.
+        let mut orphans = row.names.iter().enumerate().filter_map(|(index, name)| {
+            let was_dropped = !self.current.contains(self.history.ever_used_column(name)?);
+            (was_dropped && !bound.contains(&Some(Binding::Column(index)))).then_some(*name)
+        });
+        let mut proposed_successors = Vec::new();
+
+        // The names are visited in the order of their columns, so that several replaced columns are paired up in order.
+        let mut in_event: Vec<_> =
+            self.used.iter().zip(bound).filter(|(used, _)| used.purpose.affects_events()).collect();
+        in_event.sort_by_key(|(used, _)| self.history.uses.get(&used.name));
+
+        let mut problems = Vec::new();
+        for (used, binding) in in_event {
+            // A name that has never had a column is an optional header or a typo, which routing handles.
+            let Some(&number) = self.history.uses.get(&used.name) else { continue };
+            if let Some(other_name) = self.competing_name(row, &used.name, number) {
+                problems.push((used, ColumnProblem::Ambiguous { other_name }));
+            } else if binding.is_some() {
+                continue;
+            } else if self.current.contains(number) {
+                let predecessor = row.possible_names(number).next().or_else(|| orphans.next());
+                if predecessor.is_some() || used.purpose >= Purpose::OrderingKey {
+                    problems.push((used, ColumnProblem::NotInRow { predecessor }));
+                }
+            } else {
+                let successor =
+                    self.possible_successors().find(|it| !proposed_successors.contains(it));
+                proposed_successors.extend(successor);
+                problems.push((used, ColumnProblem::Dropped { successor }));
+            }
+        }
+        problems
+    }
+
+    /// Returns the columns that may have replaced a dropped one: those that were added along with the drop or later, and have never been used.
+    fn possible_successors(&self) -> impl Iterator<Item = &str> {
+        let added = self.current.by_number.iter().filter(|(number, _)| {
+            self.history.last_number_before_drop.is_some_and(|last| **number > last)
+        });
+        added
+            .map(|(_, column)| column.name.as_str())
+            .filter(|name| self.history.ever_used_column(name).is_none())
+    }
+
+    /// If `name` could mean either its column `number` or another one, returns the other name of that column.
+    fn competing_name<'a>(
+        &'a self,
+        row: &NumberedRow<'a>,
+        name: &str,
+        number: i16,
+    ) -> Option<&'a str> {
+        if self.current.number_of(name)? != number {
+            return self.current.name_of(number);
+        }
+
+        // The relay has not seen a swap that was reverted while it was down, but a row from that time has two names transposed.
+        let is_decided = self.config.former_columns.contains_key(name);
+        if is_decided
+            || self.current.has_children
+            || row.names.len() != self.current.by_number.len()
+        {
+            return None;
+        }
+        let (_, name_in_row) =
+            self.current.by_number.keys().zip(&row.names).find(|(it, _)| **it == number)?;
+        let other = self.current.number_of(name_in_row).filter(|other| *other != number)?;
+        let is_transposed = self.current_row().index_of_number(other) == row.index_of_name(name);
+        // Dropping a column and adding it again also transposes it with its neighbor.
+        let follows_dropped_column =
+            number.min(other) > 1 && !self.current.contains(number.min(other) - 1);
+        let is_unseen_swap =
+            is_transposed && !follows_dropped_column && !self.history.has_had_name(other, name);
+        (is_unseen_swap && self.current.type_of(other) == self.current.type_of(number))
+            .then_some(*name_in_row)
+    }
+
+    /// Returns distinct names for the row's columns. A column that supplies a configured name is called like the column that
+    /// supplies it today. Any other gets its own current name if that is still free.
+    fn todays_names(&self, row: &NumberedRow<'_>, bound: &[Option<Binding>]) -> Vec<String> {
+        let today = self.current_row();
+        let by_use = self.used.iter().zip(bound).filter_map(|(used, binding)| {
+            Some(((*binding)?.column_index()?, *today.names.get(self.find(&today, used)?)?))
+        });
+        let by_number = self.current.by_number.iter().filter_map(|(number, column)| {
+            Some((row.index_of_number(*number)?, column.name.as_str()))
+        });
+        let unchanged = row.names.iter().copied().enumerate();
+
+        let mut names: Vec<Option<&str>> = vec![None; row.names.len()];
+        for (index, name) in by_use.chain(by_number).chain(unchanged) {
+            if !names.contains(&Some(name))
+                && let Some(unnamed @ None) = names.get_mut(index)
+            {
+                *unnamed = Some(name);
+            }
+        }
+        let names = names.into_iter().zip(&row.names);
+        names
+            .map(|(name, written)| name.map_or_else(|| format!("former {written}"), str::to_owned))
+            .collect()
+    }
+
+    /// Returns the bindings that a lookup by name in `columns` would not find.
+    fn aliases(&self, columns: &[Column], bound: &[Option<Binding>]) -> Vec<(String, Binding)> {
+        let mut aliases = Vec::new();
+        for (used, binding) in self.used.iter().zip(bound) {
+            let by_name =
+                columns.iter().position(|column| column.name == used.name).map(Binding::Column);
+            if let Some(binding) = *binding
+                && by_name != Some(binding)
+                && used.purpose != Purpose::Alternative
+            {
+                aliases.push((used.name.clone(), binding));
+            }
+        }
+        aliases
+    }
+}

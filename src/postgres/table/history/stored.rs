@@ -1,0 +1,70 @@
+//! Reads the column histories from the relay's stored state. `store` writes that state and reads everything else in it, but no table
+//! can be described without its history, so the catalog reads this part itself.
+
+use serde::Deserialize;
+
+use super::{ColumnHistory, CurrentColumns};
+use crate::config::PostgresConfig;
+use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::replication::quote::{TableName, literal, text_array};
+use crate::primitives::failure::Failure;
+
+/// The stored histories that may belong to some tables.
+#[derive(Default)]
+pub(in crate::postgres::table) struct StoredHistories(Vec<StoredHistory>);
+
+#[derive(Deserialize)]
+struct StoredHistory {
+    oid: u32,
+    name: TableName,
+    /// Whether the state was written in this database. After a restore, its OIDs and column numbers are meaningless.
+    is_original: bool,
+    history: ColumnHistory,
+}
+
+impl StoredHistories {
+    /// Reads the histories that are stored under these OIDs or table names. The role must be able to read `pgoutbox.relay`.
+    pub(in crate::postgres::table) async fn read(
+        session: &SqlSession,
+        source: &PostgresConfig,
+        tables: &[(u32, &TableName)],
+    ) -> Result<Self, Failure> {
+        let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref()) else {
+            return Ok(Self::default());
+        };
+        // The row `<slot>/state` has the table entries in its column `resend`, and its writer's transaction ID in `epoch`.
+        // A shard that `reshard` has yet to create has no such row, and continues the history of its set.
+        let sql = format!(
+            "SELECT entry.key::bigint AS oid, entry.value -> 'name' AS name, entry.value -> 'columns' AS history, is_original
+             FROM (SELECT resend -> 'tables' AS entries, xmin::text::bigint = epoch & 4294967295 AS is_original FROM pgoutbox.relay
+                   WHERE slot IN ({own}, {set} || '/state') OR slot LIKE '%/state' AND resend -> 'shard' ->> 'set' = {set}
+                   ORDER BY slot <> {own} LIMIT 1) AS state,
+                  jsonb_each(CASE jsonb_typeof(entries) WHEN 'object' THEN entries END) AS entry
+             WHERE entry.value -> 'columns' IS NOT NULL
+               AND (entry.key = ANY ({oids}) OR concat(entry.value #>> '{{name,schema}}', '.', entry.value #>> '{{name,table}}') = ANY ({names}))",
+            own = literal(&format!("{slot}/state")),
+            set = literal(source.sharding.set_name.as_ref().unwrap_or(slot)),
+            oids = text_array(tables.iter().map(|(oid, _)| oid.to_string())),
+            names = text_array(tables.iter().map(|(_, name)| format!("{}.{}", name.schema, name.table))),
+        );
+        session.fetch("reading `pgoutbox.relay`", Limits::INHERITED, &sql).await.map(Self)
+    }
+
+    /// Returns the history of a table. One that was restored, or has replaced another, continues the history under its name.
+    pub(in crate::postgres::table) fn find(
+        &self,
+        oid: u32,
+        name: &TableName,
+        current: &CurrentColumns,
+    ) -> Option<ColumnHistory> {
+        if let Some(own) = self.0.iter().find(|it| it.is_original && it.oid == oid) {
+            return Some(own.history.clone());
+        }
+        let predecessor = self.0.iter().rfind(|it| it.name == *name)?;
+        Some(
+            predecessor
+                .history
+                .renumbered(current, /* is_restored */ !predecessor.is_original),
+        )
+    }
+}

@@ -1,0 +1,1 @@
+//! Tests the column history against a model of a table.
