@@ -18,6 +18,7 @@ source:
           aggregate_type: {value: order}
           aggregate_id: {value: 1}
           event_type: {value: changed}
+        former_columns: {job_id: order_id, tenant: null}
         retention: {keep: 3d, column: written_at}
         schedule: {table: scheduled_a, allow_published: true}
         on_update: warn
