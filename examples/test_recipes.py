@@ -1,7 +1,10 @@
 """Runs each recipe on its framework. `make test-frameworks` runs this in a copy of the folder."""
 
+import json
 import os
+import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -12,6 +15,18 @@ import pytest
 ROOT = Path(__file__).parent
 SOURCE = "http: off\nsource: {postgres: {url: '${env:DATABASE_URL}', slot: shop, mode: %s}}\n"
 SPRING = "java -XX:TieredStopAtLevel=1 -jar target/shop-1.jar"
+# The recipe's model is unmanaged, so the first two operations only put Django in charge of it.
+DJANGO_RENAME = """
+from django.db import migrations, models
+
+class Migration(migrations.Migration):
+    dependencies = [("store", "0002_outbox")]
+    operations = [
+        migrations.AddField("OutboxEvent", "aggregate_id", models.TextField()),
+        migrations.AlterModelOptions("OutboxEvent", {}),
+        migrations.RenameField("OutboxEvent", "aggregate_id", "order_id"),
+    ]
+"""
 
 
 def run(command):
@@ -100,6 +115,48 @@ def test_django(project):
     assert query("SELECT slot_name FROM pg_replication_slots") == []
     check_write("python -m django shell -c 'from store.models import *; place_order(4200)'")
     assert "No changes detected" in run("python -m django makemigrations --check")
+
+
+def test_django_renames_the_key_column_under_traffic(project, monkeypatch, tmp_path):
+    project("django")
+    monkeypatch.chdir(shutil.copytree(".", tmp_path / "project"))
+    run("pgoutbox init --print --migration > store/migrations/outbox.sql")
+    run("python -m django migrate && pgoutbox init --existing send")
+    Path("store/migrations/0003_rename.py").write_text(DJANGO_RENAME)
+    # A view keeps its column names, so the writer works on both sides of the migration.
+    query("CREATE VIEW writer AS SELECT * FROM outbox")
+    written, delivered = {}, {}
+
+    def write():
+        key = str(len(written) % 3)
+        [(event,)] = query(
+            "INSERT INTO writer (id, aggregate_type, aggregate_id, event_type, payload) "
+            f"VALUES (gen_random_uuid(), 'order', '{key}', 'OrderPlaced', '{{}}') RETURNING id"
+        )
+        written[str(event)] = key
+
+    def read_deliveries(lines):
+        while len(delivered) < len(written):
+            line = lines.readline()
+            assert line, "the relay has stopped before delivering every event"
+            record = json.loads(line)
+            assert record["aggregate_id"] == written[record["id"]]
+            delivered.setdefault(record["id"], record["aggregate_id"])
+
+    with background("pgoutbox run") as lines, ThreadPoolExecutor() as executor:
+        write()
+        read_deliveries(lines)
+        migration = executor.submit(run, "python -m django migrate")
+        while not migration.done():
+            write()
+        migration.result()
+        for _ in range(6):
+            write()
+        read_deliveries(lines)
+
+    assert dict(query("SELECT id::text, order_id FROM outbox")) == written
+    # The sort is stable, so this compares the order of first deliveries within each key.
+    assert sorted(delivered, key=delivered.get) == sorted(written, key=written.get)
 
 
 def test_typeorm_and_nestjs(project):

@@ -58,7 +58,8 @@ pub mod internals {
     }
     pub mod outbox {
         pub use crate::outbox::{
-            Column, OutboxEvent, Position, Role, RoleSource, Shape, Transaction, Tuple, Value,
+            Column, ColumnHold, OutboxEvent, Position, Role, RoleSource, Shape, Transaction, Tuple,
+            Value,
         };
     }
     pub mod parked {

@@ -17,6 +17,7 @@
 //! | `state` | Keep a relay from writing its stored state |
 //! | `serial_ids` | Write new rows with the serial IDs of delivered ones |
 //! | `tables` | Change tables and publications. A *tenant* is a table that is configured by a pattern |
+//! | `columns` | Rename, retype and replace the columns from which events are built |
 //! | `maintenance` | Perform routine database maintenance |
 //! | `deployment`, `shards` | Change the configuration, or the number of relays, instances or shards |
 //! | `servers` | Drop replication slots, or replace the PostgreSQL server |
@@ -26,6 +27,7 @@
 //! `trial` is a helper that runs `pgoutbox run --url` under the name of a stopped relay.
 
 mod bulk;
+mod columns;
 mod commands;
 mod deployment;
 mod maintenance;
@@ -134,12 +136,14 @@ pub static ACTIONS: &[Action] = actions![
     tables::add_tenant 18,
     tables::lock_table 25,
     tables::rename_table 10,
-    tables::rename_column 12,
     tables::alter_table 20,
     tables::replace_xid 6,
     tables::add_partition 15,
     tables::add_child 15,
     tables::change_publication 30,
+    columns::rename_column 30,
+    columns::retype_column 10,
+    columns::replace_column 10,
     maintenance::repack 14,
     maintenance::rewrite 12,
     maintenance::scratch_copy 8,

@@ -40,13 +40,15 @@ pub enum Broker {
 
 /// A message that a destination has received. Header names are in lowercase.
 pub struct Record {
+    /// The key of a Kafka record, which is empty if it is null. The other destinations have no keys.
+    pub key: Option<String>,
     pub headers: BTreeMap<String, String>,
     pub payload: Vec<u8>,
 }
 
 impl From<ReceivedMessage> for Record {
     fn from(ReceivedMessage { headers, body, .. }: ReceivedMessage) -> Self {
-        Self { headers, payload: body }
+        Self { key: None, headers, payload: body }
     }
 }
 
@@ -190,6 +192,7 @@ impl Destination {
                     *next += 1;
                     let headers = message.headers().into_iter().flat_map(Headers::iter);
                     records.push(Record {
+                        key: Some(text(message.key())),
                         headers: headers
                             .map(|it| (it.key.to_lowercase(), text(it.value)))
                             .collect(),
@@ -216,8 +219,11 @@ impl Destination {
                         let value = value.as_long_string().map(ToString::to_string);
                         (name.as_str().to_lowercase(), value.unwrap_or_default())
                     });
-                    records
-                        .push(Record { headers: headers.collect(), payload: message.data.clone() });
+                    records.push(Record {
+                        key: None,
+                        headers: headers.collect(),
+                        payload: message.data.clone(),
+                    });
                 }
             }
         }

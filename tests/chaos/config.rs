@@ -78,6 +78,10 @@ impl Walk<'_> {
         route["sink"] = json!(sink_name(relay.sink));
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
+        // Only Kafka has keys, so a header shows the aggregate ID to the checks of the other sinks.
+        if self.options.old_binary.is_none() {
+            route["headers"]["aggregate"] = json!("${aggregate_id}");
+        }
         // Half of the configurations use a header converter. It leaves these records unchanged, but makes the relay look up how the
         // table's columns are declared, so that this code also runs under faults.
         if (index + self.generation).is_multiple_of(2) {
@@ -145,6 +149,9 @@ impl Walk<'_> {
         for table in &self.tables {
             let name = if table.is_tenant() { "tenant_*.outbox" } else { &table.name };
             let mut config = json!({"table": name});
+            if let Some(former_columns) = &table.former_columns {
+                config["former_columns"] = former_columns.clone();
+            }
             // Each relay has a status column of its own, which the setting `mark` names.
             let column = format!("mark_{relay}");
             match table.shape.mark {

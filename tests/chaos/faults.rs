@@ -14,6 +14,7 @@ use crate::common::proxy::Proxy;
 use crate::delays::{DelayCause, FaultEnd};
 use crate::incomplete::Disturbance;
 use crate::postgres::SqlSession;
+use crate::table::EventColumn;
 use crate::walk::Walk;
 
 pub const POSTGRES_LINK: usize = 2;
@@ -27,8 +28,8 @@ pub enum Fault {
     Transaction { session: SqlSession, events: Vec<usize>, commits: bool },
     /// An SQL session holds an exclusive lock on an outbox table.
     TableLock { session: SqlSession, table: usize },
-    /// The payload column is renamed to `migrating`, so relays cannot read the table.
-    RenamedColumn { table: usize },
+    /// A column has another name than in the configuration. The application writes to it under that name.
+    RenamedColumn { table: usize, column: EventColumn },
     /// An instance of the relay is suspended with SIGSTOP. `process` is its number among all processes that the walk has started.
     Frozen { relay: usize, process: usize },
     /// The relay's stopped instances stay down. Without this fault, the walk restarts them.
@@ -88,9 +89,7 @@ impl Walk<'_> {
     }
 
     pub fn is_table_unavailable(&self, index: usize) -> bool {
-        self.has_fault(|fault| {
-            matches!(fault, Fault::TableLock { table, .. } | Fault::RenamedColumn { table } if *table == index)
-        })
+        self.has_fault(|fault| matches!(fault, Fault::TableLock { table, .. } if *table == index))
     }
 
     /// Returns the proxy of a link. `destinations` has one entry per sink, so it has none for [`POSTGRES_LINK`].
@@ -145,12 +144,7 @@ impl Walk<'_> {
                 session.execute("COMMIT")?;
                 self.log_detail(format!("unlock t{table}"));
             }
-            Fault::RenamedColumn { table } => {
-                let name = &self.tables[*table].name;
-                return self.execute_unless_locked(&format!(
-                    "ALTER TABLE {name} RENAME migrating TO payload"
-                ));
-            }
+            Fault::RenamedColumn { table, column } => return self.revert_rename(*table, *column),
             Fault::Frozen { relay, .. } => {
                 for instance in &mut self.relays[*relay].instances {
                     instance.process.try_signal(Signal::CONT);

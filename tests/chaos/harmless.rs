@@ -132,7 +132,7 @@ impl Walk<'_> {
     }
 
     /// Waits until all events are delivered, without applying fixes. Fails if an instance halts or exits.
-    fn await_delivery_without_operator(&mut self, action: &str) -> Result {
+    pub fn await_delivery_without_operator(&mut self, action: &str) -> Result {
         let started = Instant::now();
         loop {
             pause_ms(150);

@@ -130,6 +130,20 @@ impl Event {
         number.parse().ok()
     }
 
+    /// Returns the aggregate ID, or an empty string if it is NULL.
+    pub fn aggregate_id(&self) -> &str {
+        if self.kind == Kind::NullKey { "" } else { &self.key }
+    }
+
+    /// Returns a W3C trace context that is unique to the event, or an empty string for a logical message, which has none.
+    pub fn traceparent(&self) -> String {
+        if self.source.is_none() {
+            return String::new();
+        }
+        // A span ID must not be zero.
+        format!("00-0af7651916cd43dd8448eb211c80319c-{:016x}-01", self.number + 1)
+    }
+
     pub fn payload(&self) -> String {
         match self.kind {
             Kind::NullPayload => String::new(),

@@ -94,6 +94,7 @@ impl Walk<'_> {
         self.init(relay, &["--existing", if sends_existing { "send" } else { "skip" }])?;
 
         for &table in tables {
+            self.tables[table].is_known_to_relays = true;
             let present = self.events_in_table(table)?;
             for &number in &existing {
                 let event = &mut self.events[number];
@@ -179,7 +180,7 @@ impl Walk<'_> {
     }
 
     /// Runs `pgoutbox check`, and returns the fixes of its findings, separated by newlines.
-    fn fixes_from_check(&mut self, relay: usize) -> Result<String> {
+    pub fn fixes_from_check(&mut self, relay: usize) -> Result<String> {
         let output = self.run_command(relay, &["check", "--json"], LONG_TIMEOUT_MS)?;
         let findings: Vec<Value> =
             output.text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -283,6 +284,9 @@ impl Walk<'_> {
             relay.exposure_of_all_sources = None;
             relay.table_exposures.clear();
             relay.exit_message.clear();
+        }
+        for table in &mut self.tables {
+            table.is_known_to_relays = true;
         }
         self.settled_at = self.step;
         // Count the settle point for the final report, under the heading "walks".

@@ -277,6 +277,8 @@ impl Walk<'_> {
             )?;
         } else if record.payload != event.expected_value() || header("id") != event.id {
             self.fail_if_any("corrupted: the payload or ID differs", &[relay_and_event])?;
+        } else if let Some(difference) = self.wrong_key_or_header(record, event) {
+            self.fail_if_any(&format!("corrupted: {difference}"), &[relay_and_event])?;
         } else if !resent
             && event.obligations.get(&relay).is_some_and(|obligation| obligation.skipped)
         {
@@ -324,6 +326,30 @@ impl Walk<'_> {
             sink,
             by: *newest,
         }))
+    }
+
+    /// Describes how the record's key or headers differ from what the application wrote, if they do.
+    fn wrong_key_or_header(&self, record: &Record, event: &Event) -> Option<String> {
+        if let Some(key) = &record.key
+            && key != event.aggregate_id()
+        {
+            return Some(format!("the key is {key:?}"));
+        }
+        // A walk with an earlier release does not configure these headers.
+        if self.options.old_binary.is_some() {
+            return None;
+        }
+
+        let traceparent = event.traceparent();
+        for (name, expected) in
+            [("aggregate", event.aggregate_id()), ("traceparent", traceparent.as_str())]
+        {
+            let actual = record.headers.get(name).map_or("", String::as_str);
+            if actual != expected {
+                return Some(format!("the header `{name}` is {actual:?} instead of {expected:?}"));
+            }
+        }
+        None
     }
 
     /// Records an exposure of one table, or of all sources for `None`, until the next settle point.

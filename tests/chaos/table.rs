@@ -2,8 +2,11 @@
 //!
 //! A *walk* is one seeded run of random actions. A *tenant* is a table that matches the pattern `tenant_*.outbox`.
 
+use std::collections::BTreeMap;
+
 use rand::Rng;
 use rand::rngs::StdRng;
+use serde_json::Value;
 
 /// The most relays that a walk can have, including dropped ones. Each has its own status column.
 pub const MAX_RELAYS: usize = 6;
@@ -32,6 +35,28 @@ pub enum IdKind {
     Composite,
     /// IDs count from 1 in each table, and again after a truncation.
     Serial,
+}
+
+/// A column from which events are built, and which migrations may rename.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EventColumn {
+    Key,
+    Payload,
+    /// The source of the header `traceparent`.
+    Trace,
+}
+
+impl EventColumn {
+    pub const ALL: [Self; 3] = [Self::Key, Self::Payload, Self::Trace];
+
+    /// Returns the name that the column has in a new table, and in the configuration.
+    pub fn original_name(self) -> &'static str {
+        match self {
+            Self::Key => "aggregate_id",
+            Self::Payload => "payload",
+            Self::Trace => "trace",
+        }
+    }
 }
 
 /// The columns and layout that vary between outbox tables. This is unrelated to the relay's own type `Shape`.
@@ -88,8 +113,9 @@ impl Shape {
         self.mark != StatusColumn::None || (self.xid && self.seq)
     }
 
-    fn primary_key(self) -> String {
-        let aggregate = if self.ids == IdKind::Composite { "aggregate_id, " } else { "" };
+    fn primary_key(self, key_column: &str) -> String {
+        let aggregate =
+            if self.ids == IdKind::Composite { format!("{key_column}, ") } else { String::new() };
         let part = if self.layout == Layout::Partitioned { ", part" } else { "" };
         format!("PRIMARY KEY ({aggregate}id{part})")
     }
@@ -108,6 +134,12 @@ pub struct Table {
     pub events_before_creation_or_truncation: usize,
     /// How many events the walk had written when the table or its schema was last renamed, or 0.
     pub events_before_rename: usize,
+    /// Whether the relays are certain to have seen the table's columns, through `init` or at a settle point.
+    pub is_known_to_relays: bool,
+    /// The current names of the columns that have been renamed or replaced.
+    pub new_column_names: BTreeMap<EventColumn, String>,
+    /// The table's setting `former_columns`, once a printed fix has supplied it.
+    pub former_columns: Option<Value>,
 }
 
 impl Table {
@@ -115,6 +147,10 @@ impl Table {
     /// `public.outbox_2` or `tenant_2_17.outbox`.
     pub fn index_from_name(name: &str) -> Option<usize> {
         name.split(['_', '.']).find_map(|word| word.parse().ok())
+    }
+
+    pub fn column_name(&self, column: EventColumn) -> &str {
+        self.new_column_names.get(&column).map_or(column.original_name(), String::as_str)
     }
 
     pub fn is_tenant(&self) -> bool {
@@ -135,7 +171,7 @@ impl Table {
         let mut sql = format!(
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
              aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
-             trace text DEFAULT '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01', \
+             trace text, \
              record_time timestamptz, {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
 
@@ -155,7 +191,7 @@ impl Table {
                 }
             }
         }
-        sql += &format!("{})", shape.primary_key());
+        sql += &format!("{})", shape.primary_key(self.column_name(EventColumn::Key)));
         if shape.layout == Layout::Partitioned {
             let default = self.child_name(0);
             sql += &format!(
@@ -170,7 +206,8 @@ impl Table {
         let Self { name, index, .. } = self;
         let old = self.name_after_conversion();
         let new = self.child_name(1);
-        let new_key = Shape { layout: Layout::Partitioned, ..self.shape }.primary_key();
+        let new_key = Shape { layout: Layout::Partitioned, ..self.shape }
+            .primary_key(self.column_name(EventColumn::Key));
         format!(
             "ALTER TABLE {name} DROP CONSTRAINT {primary_key_name}, ALTER part SET NOT NULL; \
              ALTER TABLE {name} RENAME TO child_{index}_0; \
@@ -199,7 +236,8 @@ impl Table {
         if self.shape.layout == Layout::Partitioned {
             format!("CREATE TABLE {child} PARTITION OF {name} FOR VALUES IN ({number})")
         } else {
-            format!("CREATE TABLE {child} ({}) INHERITS ({name})", self.shape.primary_key())
+            let primary_key = self.shape.primary_key(self.column_name(EventColumn::Key));
+            format!("CREATE TABLE {child} ({primary_key}) INHERITS ({name})")
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::actions::scheduling::SCHEDULE_TABLE;
 use crate::faults::{Fault, POSTGRES_LINK};
 use crate::ledger::{Event, Kind, Obligation, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
-use crate::table::{IdKind, Layout};
+use crate::table::{EventColumn, IdKind, Layout};
 use crate::walk::Walk;
 
 /// How many ordering keys of a source receive new events at any time.
@@ -103,16 +103,22 @@ impl Walk<'_> {
         let id = &event.id;
         let event_type = event.event_type();
         let payload = event.payload();
-        let key = if event.kind == Kind::NullKey { "" } else { &event.key };
+        let key = event.aggregate_id();
         let Some(table) = event.source.map(|table| &self.tables[table]) else {
             let content = json!({"id": id, "aggregate_type": "order", "aggregate_id": key,
                 "event_type": event_type, "payload": payload});
             return format!("SELECT pg_logical_emit_message(true, 'outbox', '{content}');");
         };
+        let [key_column, payload_column, trace_column] =
+            EventColumn::ALL.map(|column| table.column_name(column));
+        let columns =
+            format!("id, {key_column}, event_type, {payload_column}, {trace_column}, part");
+        let trace = event.traceparent();
+
         // The event is scheduled for after the end of the walk, until an action gives it an earlier time.
         if event.kind == Kind::Scheduled {
             return format!(
-                "INSERT INTO {SCHEDULE_TABLE} (id, aggregate_id, event_type, payload, part, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', 0, now() + '1 day');"
+                "INSERT INTO {SCHEDULE_TABLE} ({columns}, deliver_at) VALUES ('{id}', '{key}', '{event_type}', '{payload}', '{trace}', 0, now() + '1 day');"
             );
         }
 
@@ -123,8 +129,8 @@ impl Walk<'_> {
         let record_time = record_time_sql(event);
         // An empty key or payload stands for NULL.
         let mut sql = format!(
-            "INSERT INTO {name} (id, aggregate_id, event_type, payload, part, record_time) \
-             VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), {part}, \
+            "INSERT INTO {name} ({columns}, record_time) \
+             VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), '{trace}', {part}, \
              {record_time});"
         );
         if event.kind == Kind::Deleted {

@@ -119,6 +119,8 @@ pub enum Kind {
     Unmatched,
     /// Its route drops it.
     Filtered,
+    /// A migration has replaced the column of its key, so its row has a column hold until [`ConfigEdit::SetFormerColumns`].
+    Migrated,
 }
 
 /// One step of a history.
@@ -278,6 +280,8 @@ pub enum ConfigEdit {
     RemoveRoute(Topic),
     /// Removes the aggregate type from the ordering key.
     ChangeKey,
+    /// Names the column that has the key of [`Kind::Migrated`] events, which releases them.
+    SetFormerColumns,
 }
 
 /// The outcome of a store job.

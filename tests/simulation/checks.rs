@@ -138,9 +138,12 @@ impl World<'_> {
         for event in &self.wal.events[first..] {
             // Only two kinds are decided at once: the router rejects an `Oversized` event, and a route drops a `Filtered` one.
             let is_abandoned = match event.kind {
-                Kind::Valid | Kind::Evolved | Kind::Poison | Kind::Unsendable | Kind::Unmatched => {
-                    false
-                }
+                Kind::Valid
+                | Kind::Evolved
+                | Kind::Poison
+                | Kind::Unsendable
+                | Kind::Unmatched
+                | Kind::Migrated => false,
                 Kind::Oversized => self.abandons_poison(),
                 Kind::Filtered => true,
             };
@@ -155,6 +158,7 @@ impl World<'_> {
             });
         }
         self.observe_routes(first);
+        self.resolve_columns(first);
     }
 
     /// Records which events from the ID `first` on have no route.
@@ -304,6 +308,11 @@ impl World<'_> {
             && message.topic.is_none_or(|topic| topic == event.topic)
             && (message.is_resent
                 || message.timestamp == Some(event.transaction.commit_time_micros));
+        ensure!(
+            Delivery,
+            !self.routing.has_column_hold(event),
+            "event {id} escaped its column hold"
+        );
         ensure!(Delivery, is_intact, "event {id} was altered: {message:?}");
 
         if message.topic.is_none() {
@@ -401,9 +410,10 @@ impl World<'_> {
         {
             if other.key == event.key && !facts.is_written && !facts.is_abandoned {
                 let is_rabbitmq = |topic| self.routing.broker(topic) == Some(Broker::RabbitMq);
-                // An earlier event without a route could later be routed anywhere, so it holds back all events of its key.
+                // An earlier event without a route or with a column hold could later be routed anywhere, so it holds back its whole key.
                 let must_keep_order = other.topic == event.topic
                     || self.routing.is_unmatched(other)
+                    || self.routing.has_column_hold(other)
                     || (is_rabbitmq(other.topic) && is_rabbitmq(event.topic));
                 ensure!(Order, !must_keep_order, "event {id} overtook event {earlier}");
             }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pgoutbox::internals::config::{Config, SourceConfig};
 use pgoutbox::internals::metrics::Metrics;
-use pgoutbox::internals::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
+use pgoutbox::internals::outbox::{
+    Column, ColumnHold, OutboxEvent, Shape, Transaction, Tuple, Value,
+};
 use pgoutbox::lsn::Lsn;
 
 use crate::actions::{Broker, Key, Kind, NO_KEY, Setting, TOPIC_COUNT, Topic};
@@ -156,7 +158,25 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         Value::Text(event_type.as_bytes()),
         payload,
     ];
-    OutboxEvent { shape: SHAPE.with(Arc::clone), tuple: Tuple::from_values(values) }
+    OutboxEvent { shape: ordinary_shape(), tuple: Tuple::from_values(values) }
+}
+
+/// Returns the shape of a row whose columns are all known.
+pub fn ordinary_shape() -> Arc<Shape> {
+    SHAPE.with(Arc::clone)
+}
+
+/// Returns the shape of a row that has its aggregate ID in a column which the configuration does not know.
+pub fn shape_with_column_hold() -> Arc<Shape> {
+    let names = ["id", "aggregate_type", "job_id", "type", "payload"];
+    let columns = names.map(|name| Column { name: name.to_owned(), type_oid: TEXT_TYPE_OID });
+    let table = config(&[]).source.postgres().unwrap().table("public", "outbox").unwrap();
+    let mut shape = Shape::resolve_lenient(&table, columns.into());
+    shape.bindings.hold = Some(ColumnHold {
+        message: "the table has no column `aggregate_id` any more".to_owned(),
+        fix: "set `former_columns: {job_id: aggregate_id}`".to_owned(),
+    });
+    Arc::new(shape)
 }
 
 /// Returns the values of the ordering key, which are the aggregate type and ID, or `None` for an event without a key.

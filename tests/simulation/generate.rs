@@ -154,6 +154,34 @@ pub fn history(seed: u64) -> History {
     History { settings, actions }
 }
 
+/// Gives some rows of the seed's ordinary [`history`] a column hold, and adds the changes of configuration that release them.
+pub fn column_hold_history(seed: u64) -> History {
+    let History { settings, mut actions } = history(seed);
+    // These actions need an idle relay, which a hold prevents.
+    actions.retain(|action| {
+        !matches!(action, Action::Outage(..) | Action::LongOutage(..) | Action::Isolate(..))
+    });
+    // The backend suspends table reads during a hold, so their rows never reach the core with one.
+    actions.retain(|action| !matches!(action, Action::Resend(_) | Action::ReadTable(_)));
+
+    // The inverted seed makes these choices independent of the ordinary history's.
+    let mut rng = SmallRng::seed_from_u64(!seed);
+    for action in &mut actions {
+        if let Action::Insert(key, topic, Kind::Valid) = *action
+            && rng.random_bool(0.25)
+        {
+            *action = Action::Insert(key, topic, Kind::Migrated);
+        }
+    }
+    // The second of three changes restores the hold, also for rows that are parked under their own keys by then.
+    let change_count = pick(&mut rng, &[1, 3]);
+    for _ in 0..change_count {
+        let index = rng.random_range(actions.len() / 3..=actions.len());
+        actions.insert(index, Action::Reconfigure(ConfigEdit::SetFormerColumns));
+    }
+    History { settings, actions }
+}
+
 /// Mixes traffic to Kafka and failing batches into the beginning of the seed's ordinary [`history`].
 pub fn kafka_history(seed: u64) -> History {
     let History { mut settings, actions: mut background } = history(seed);

@@ -16,6 +16,7 @@
 //! | `postgres` | Runs a second simulation, of the tracker and the core against a model of PostgreSQL |
 //! | `conformance` | Tests that the simulated store behaves like the real ones, which it reaches through `shared_servers` |
 //! | `batching`, `catch_up` | Script histories for adaptive batching, and for the delivery of parked events after an outage |
+//! | `column_holds` | Scripts a history in which a migration leaves the columns of a row uncertain |
 //! | `producer_expiry`, `withdrawal` | Script histories in which Kafka forgets a producer, or the relay takes events back from a sink |
 
 #![cfg(test)]
@@ -42,6 +43,7 @@ mod postgres;
 mod shared_servers;
 mod batching;
 mod catch_up;
+mod column_holds;
 mod conformance;
 mod producer_expiry;
 mod registry;
@@ -59,6 +61,8 @@ use self::coverage::{Coverage, Situation};
 const DEFAULT_HISTORIES: u64 = 1000;
 /// One in this many seeds also runs a history that models the Kafka producer's batches and sequence numbers.
 const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
+/// One in this many seeds also runs a history in which some rows have a column hold.
+const SEEDS_PER_COLUMN_HOLD_HISTORY: u64 = 4;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
@@ -72,6 +76,9 @@ fn generated_histories_keep_the_guarantees() {
         let mut coverage = run_and_shrink(generate::history(seed), is_verbose)?;
         if seed.is_multiple_of(SEEDS_PER_KAFKA_HISTORY) {
             coverage.add(&run_and_shrink(generate::kafka_history(seed), is_verbose)?);
+        }
+        if seed.is_multiple_of(SEEDS_PER_COLUMN_HOLD_HISTORY) {
+            coverage.add(&run_and_shrink(generate::column_hold_history(seed), is_verbose)?);
         }
         Ok(coverage)
     });

@@ -11,6 +11,7 @@ pub struct Routing {
     /// The ordering key is the aggregate ID without the aggregate type.
     pub has_short_key: bool,
     are_sinks_renamed: bool,
+    has_former_columns: bool,
     /// For each topic, whether its route leads to the other broker than at first.
     is_moved: [bool; TOPIC_COUNT],
     /// For each topic, whether its route has been removed.
@@ -33,6 +34,7 @@ impl Routing {
             ConfigEdit::RenameSinks => &mut self.are_sinks_renamed,
             ConfigEdit::MoveRoute(topic) => &mut self.is_moved[topic],
             ConfigEdit::RemoveRoute(topic) => &mut self.is_removed[topic],
+            ConfigEdit::SetFormerColumns => &mut self.has_former_columns,
             ConfigEdit::ChangeKey => &mut self.has_short_key,
         };
         *flag = !*flag;
@@ -57,6 +59,11 @@ impl Routing {
             Broker::RabbitMq => Broker::Kafka,
         };
         Some(if self.is_moved[topic] { other } else { initial })
+    }
+
+    /// Returns whether the event must wait because its columns are uncertain.
+    pub fn has_column_hold(self, event: &Event) -> bool {
+        event.kind == Kind::Migrated && !self.has_former_columns
     }
 
     /// Returns whether no route matches the event. An event of the kind `Filtered` does not use its topic's route: it matches a separate

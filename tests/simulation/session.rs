@@ -695,8 +695,9 @@ impl<'a, 'h> Session<'a, 'h> {
         let World { wal, store, .. } = &*self.world;
         let needs_skip = |id: &usize| {
             let event = &wal.events[*id];
-            let is_unroutable =
-                event.kind == Kind::Oversized || self.world.routing.is_unmatched(event);
+            let is_unroutable = event.kind == Kind::Oversized
+                || self.world.routing.is_unmatched(event)
+                || self.world.routing.has_column_hold(event);
             match store.rows.get(&event.place).map(|row| row.state) {
                 Some(ParkedState::Skipped) => false,
                 Some(ParkedState::Dead) => self.world.has_setting(Setting::SmallStore),

@@ -17,7 +17,7 @@ use pgoutbox::internals::sink::{LaneLimit, Sink};
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::time::Instant;
 
-use crate::actions::{Action, Broker, ConfigEdit, History, Setting};
+use crate::actions::{Action, Broker, ConfigEdit, History, Kind, Setting};
 use crate::checks::{Check, Checked, EventFacts, Violation};
 use crate::coverage::{Coverage, Reached};
 use crate::fixtures::{self, METRICS};
@@ -228,6 +228,22 @@ impl<'h> World<'h> {
         // Any event, however old, may have lost its route, so the checks update their facts about all events.
         let first_event_id = 0;
         self.observe_routes(first_event_id);
+        self.resolve_columns(first_event_id);
+    }
+
+    /// Gives the migrated rows from the ID `first` on their shape under the current configuration, in the WAL and in the store.
+    /// The real backend does that whenever it decodes a row.
+    pub fn resolve_columns(&mut self, first: usize) {
+        for event in self.wal.events[first..].iter_mut().filter(|it| it.kind == Kind::Migrated) {
+            event.row.shape = if self.routing.has_column_hold(event) {
+                fixtures::shape_with_column_hold()
+            } else {
+                fixtures::ordinary_shape()
+            };
+            if let Some(stored) = self.store.rows.get_mut(&event.place) {
+                stored.event.shape = Arc::clone(&event.row.shape);
+            }
+        }
     }
 
     /// Starts a backfill of up to `limit` unconfirmed events, unless one is in progress. A backfill gives its events new

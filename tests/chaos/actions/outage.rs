@@ -36,6 +36,11 @@ pub fn sink_outage(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.log_step(&format!("sink {sink} refuses connections"));
     RUNTIME.block_on(walk.destinations[sink].proxy.close());
     let written = park_and_skip(walk, relay, table)?;
+    // Half of the time, the parked events must also survive the rename of one of their columns.
+    let may_rename = walk.options.enabled_actions.iter().any(|it| it.name == "rename_column");
+    if may_rename && walk.rng.random() && walk.rename_random_column(table)? {
+        walk.write_to(Some(table), Kind::Plain, /* count */ 4)?;
+    }
     RUNTIME.block_on(walk.destinations[sink].proxy.listen());
 
     // Restore the default window in the configuration, but do not deploy it yet. A restart would discard any stale copies of the events

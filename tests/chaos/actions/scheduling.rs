@@ -8,7 +8,7 @@
 //! delivered or skipped.
 //!
 //! An event's *number* is its index in `Walk::events`, and its *obligations* say which relays must deliver it.
-//! `Walk::scheduled` has the numbers of the scheduled events that actions may still change. Each scheduled event has an aggregate ID of
+//! `Walk::scheduled` has the numbers of the scheduled events that actions may still change. Each event has an event type of
 //! its own, which therefore identifies its row.
 
 use std::collections::BTreeSet;
@@ -101,8 +101,8 @@ impl Walk<'_> {
     /// Runs an UPDATE or DELETE on the event's row in the schedule table, and returns whether it affected that row.
     /// Fails if the row has left before its time.
     fn change_scheduled(&mut self, number: usize, statement: &str) -> Result<bool> {
-        let sql =
-            format!("{statement} WHERE aggregate_id = '{}' RETURNING 1", self.events[number].key);
+        let event_type = self.events[number].event_type();
+        let sql = format!("{statement} WHERE event_type = '{event_type}' RETURNING 1");
         let is_changed = match self.sql.rows(&sql) {
             // A relay locks the row while it moves it, which can take longer than the lock timeout of the walk's SQL session.
             Err(error) if error.to_string().contains(crate::postgres::LOCK_TIMEOUT) => {

@@ -14,12 +14,14 @@
 //! - `Gap`: the slot misses the events, so they can only be read from the table.
 //! - `ChildGap`: the slot misses the events of one inheritance child.
 
+use std::collections::BTreeMap;
+
 use rand::Rng;
 
 use crate::Result;
 use crate::faults::Fault;
 use crate::ledger::{Exposure, Kind};
-use crate::table::{Layout, Shape, Table};
+use crate::table::{EventColumn, Layout, Shape, Table};
 use crate::walk::Walk;
 
 const MAX_TABLES: usize = 6;
@@ -64,6 +66,9 @@ impl Walk<'_> {
             has_cached_sequence,
             events_before_creation_or_truncation: first_event,
             events_before_rename: 0,
+            is_known_to_relays: false,
+            new_column_names: BTreeMap::new(),
+            former_columns: None,
         };
 
         // If the walk uses retention, the table backdates its new rows, so that they soon expire.
@@ -264,27 +269,16 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
     if is_tenant { Ok(true) } else { walk.deploy_config_to_all() }
 }
 
-/// Makes a table unreadable for a few steps, during which the application does not write to it.
-pub fn rename_column(walk: &mut Walk, _: usize) -> Result<bool> {
-    let Some(table) = walk.pick_any_table() else { return Ok(false) };
-    let name = &walk.tables[table].name;
-    let renamed =
-        walk.execute_unless_locked(&format!("ALTER TABLE {name} RENAME payload TO migrating"))?;
-    if renamed {
-        walk.keep_fault_active(Fault::RenamedColumn { table });
-    }
-    Ok(renamed)
-}
-
 /// Alters or vacuums a table in a way that leaves its events unchanged. `note` is a spare column that exists for this purpose.
 pub fn alter_table(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_any_table() else { return Ok(false) };
     let name = &walk.tables[table].name;
+    let payload = walk.tables[table].column_name(EventColumn::Payload);
     let sql = match walk.rng.random_range(0..6) {
         0 => format!("ALTER TABLE {name} ADD extra_{} int DEFAULT 1", walk.step),
         1 => format!("ALTER TABLE {name} DROP note; ALTER TABLE {name} ADD note int"),
         2 => format!("ALTER TABLE {name} ALTER note TYPE bigint USING note + 1"),
-        3 => format!("ALTER TABLE {name} ALTER payload TYPE varchar"),
+        3 => format!("ALTER TABLE {name} ALTER {payload} TYPE varchar"),
         4 => format!("VACUUM FULL {name}"),
         _ => format!("VACUUM FREEZE {name}"),
     };
