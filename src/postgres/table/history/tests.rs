@@ -1,1 +1,445 @@
-//! Tests the column history against a model of a table.
+//! Tests the column history against a model of a table, with chosen and with random migrations.
+//!
+//! The application writes four *fields*, which are named after their original columns. A column's value is the name of the field
+//! that was written to it, so a row is resolved correctly if each configured name yields its own field.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::{ColumnHistory, ColumnResolver, CurrentColumns};
+use crate::config::{Config, PostgresConfig};
+use crate::outbox::{Column, ColumnHold, Tuple, Value, types};
+
+const FIELDS: [&str; 4] = ["id", "order_id", "payload", "tenant"];
+/// The value of a column to which the application writes no field.
+const UNUSED: &str = "unused";
+/// What a configured name yields if the row has no column for it.
+const NULL: &str = "NULL";
+
+const SEED_COUNT: u64 = 100;
+const MAX_MIGRATIONS: usize = 6;
+
+#[derive(Clone, Debug)]
+struct Cell {
+    name: String,
+    value: &'static str,
+}
+
+type Row = Vec<Cell>;
+
+/// A table, and the configuration and stored history of its relay.
+struct Model {
+    columns: BTreeMap<i16, Cell>,
+    last_number: i16,
+    next_xid: u64,
+    /// The name that the configuration has for each of [`FIELDS`].
+    configured_names: [String; 4],
+    /// The setting `former_columns` as YAML, including its key.
+    former_columns: String,
+    history: ColumnHistory,
+    /// The steps so far, for the message of a failed assertion.
+    log: Vec<String>,
+}
+
+impl Model {
+    /// Creates the table, and records it as `pgoutbox init` does.
+    fn new() -> Self {
+        let mut model = Self {
+            columns: BTreeMap::new(),
+            last_number: 0,
+            next_xid: 100,
+            configured_names: FIELDS.map(str::to_owned),
+            former_columns: "former_columns: {}".to_owned(),
+            history: ColumnHistory::default(),
+            log: Vec::new(),
+        };
+        model.add("note", UNUSED);
+        for field in FIELDS {
+            model.add(field, field);
+        }
+        model.observe();
+        model.log.clear();
+        model
+    }
+
+    fn add(&mut self, name: &str, value: &'static str) {
+        self.log.push(format!("add {name} for {value}"));
+        self.last_number += 1;
+        self.columns.insert(self.last_number, Cell { name: name.to_owned(), value });
+    }
+
+    fn drop_column(&mut self, name: &str) {
+        self.log.push(format!("drop {name}"));
+        self.columns.retain(|_, cell| cell.name != name);
+    }
+
+    fn rename(&mut self, old: &str, new: &str) {
+        self.log.push(format!("rename {old} to {new}"));
+        let number = self.number_of(old);
+        self.columns.get_mut(&number).unwrap().name = new.to_owned();
+    }
+
+    /// Drops a column, and adds another one for its field.
+    fn replace(&mut self, old: &str, new: &str) {
+        let value = self.columns[&self.number_of(old)].value;
+        self.drop_column(old);
+        self.add(new, value);
+    }
+
+    /// Swaps the names of two columns. The application keeps writing each field under the same name.
+    fn swap(&mut self, first: &str, second: &str) {
+        self.log.push(format!("swap {first} and {second}"));
+        let [first, second] = [first, second].map(|name| self.number_of(name));
+        let before = self.columns.clone();
+        self.columns.insert(first, before[&second].clone());
+        self.columns.insert(second, before[&first].clone());
+    }
+
+    fn number_of(&self, name: &str) -> i16 {
+        self.current_columns().number_of(name).unwrap()
+    }
+
+    fn write_row(&self) -> Row {
+        self.columns.values().cloned().collect()
+    }
+
+    /// Configures the current name of each field's column.
+    fn update_configuration(&mut self) {
+        self.log.push("update the configuration".to_owned());
+        for (field, name) in FIELDS.into_iter().zip(&mut self.configured_names) {
+            if let Some(cell) = self.columns.values().find(|cell| cell.value == field) {
+                name.clone_from(&cell.name);
+            }
+        }
+    }
+
+    /// Pastes the first `former_columns` setting in `fix` into the configuration.
+    fn apply_fix(&mut self, fix: &str) {
+        let setting = fix.split('`').find(|span| span.starts_with("former_columns: {")).unwrap();
+        self.log.push(format!("set {setting}"));
+        self.former_columns = setting.to_owned();
+    }
+
+    /// Lets the relay describe the table and store its history.
+    fn observe(&mut self) -> ColumnResolver {
+        self.log.push("observe".to_owned());
+        self.next_xid += 1;
+        let source = self.source();
+        let table = source.tables[0].clone();
+        let resolver = ColumnResolver::new(&source, table, self.current_columns(), &self.history);
+        self.history = ColumnHistory::clone(resolver.history());
+        resolver
+    }
+
+    /// Observes the table, and returns the value of each configured name in `row`.
+    fn read(&mut self, row: &[Cell]) -> Result<[&'static str; 4], ColumnHold> {
+        let resolver = self.observe();
+        self.read_with(&resolver, row)
+    }
+
+    fn read_with(
+        &self,
+        resolver: &ColumnResolver,
+        row: &[Cell],
+    ) -> Result<[&'static str; 4], ColumnHold> {
+        let shape = resolver.shape_of(&columns_of(row));
+        if let Some(hold) = shape.bindings.hold {
+            return Err(hold);
+        }
+        let value_of =
+            |name: &String| shape.column_index(name).map_or(NULL, |index| row[index].value);
+        Ok(self.configured_names.each_ref().map(value_of))
+    }
+
+    /// Asserts that `row` is held with a fix that proposes `setting`, and applies that fix.
+    #[track_caller]
+    fn release(&mut self, row: &[Cell], setting: &str) {
+        let hold = self.read(row).unwrap_err();
+        self.apply_fix(&hold.fix);
+        assert_eq!(self.former_columns, setting);
+    }
+
+    /// Asserts that each row yields the right values, and that neither observing the table again nor parking the row changes that.
+    #[track_caller]
+    fn assert_all_resolved(&mut self, rows: &[Row]) {
+        let first = self.observe();
+        let second = self.observe();
+        assert_eq!(first.history(), second.history(), "{:?}", self.log);
+        for row in rows {
+            let context = format!("{row:?} after {:?}", self.log);
+            assert_eq!(self.read_with(&first, row), Ok(FIELDS), "{context}");
+            let parked = as_parked(&first, row);
+            assert_eq!(self.read_with(&second, &parked), Ok(FIELDS), "{context}");
+            assert_eq!(columns_of(&as_parked(&second, &parked)), columns_of(&parked), "{context}");
+        }
+    }
+
+    fn current_columns(&self) -> CurrentColumns {
+        CurrentColumns {
+            by_number: self.columns.keys().copied().zip(columns_of(&self.write_row())).collect(),
+            last_number: self.last_number,
+            next_xid: self.next_xid,
+            ..CurrentColumns::default()
+        }
+    }
+
+    fn source(&self) -> PostgresConfig {
+        let [id, order_id, payload, tenant] = &self.configured_names;
+        let former_columns = &self.former_columns;
+        let yaml = format!(
+            "
+source:
+  postgres:
+    url: x
+    tables:
+      - table: public.outbox
+        columns: {{id: {id}, aggregate_id: {order_id}, payload: {payload}}}
+        {former_columns}
+routes:
+  - headers: {{tenant: '${{{tenant}}}'}}
+"
+        );
+        Config::parse(&yaml, /* path */ None, &|_variable| None).unwrap().postgres().unwrap().source
+    }
+}
+
+fn columns_of(row: &[Cell]) -> Vec<Column> {
+    row.iter().map(|cell| Column { name: cell.name.clone(), type_oid: types::TEXT }).collect()
+}
+
+/// Returns `row` with the names under which the relay would park it.
+fn as_parked(resolver: &ColumnResolver, row: &[Cell]) -> Row {
+    let columns = resolver.shape_of(&columns_of(row)).columns;
+    row.iter()
+        .zip(columns)
+        .map(|(cell, column)| Cell { name: column.name, value: cell.value })
+        .collect()
+}
+
+#[test]
+fn a_rename_is_followed_with_a_warning_until_the_configuration_has_the_new_name() {
+    let mut model = Model::new();
+    let old_row = model.write_row();
+    model.rename("order_id", "job_id");
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+    assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
+    let warnings = model.observe().outdated_names();
+    assert!(warnings[0].known_fix().unwrap().contains("`aggregate_id: job_id`"));
+
+    model.update_configuration();
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+    assert!(model.observe().outdated_names().is_empty());
+}
+
+#[test]
+fn a_name_that_was_never_observed_is_identified_by_its_position() {
+    let mut model = Model::new();
+    model.rename("order_id", "draft");
+    let row = model.write_row();
+    model.rename("draft", "job_id");
+    assert_eq!(model.read(&row), Ok(FIELDS));
+}
+
+#[test]
+fn a_column_that_is_replaced_under_its_own_name_needs_no_decision() {
+    let mut model = Model::new();
+    let old_row = model.write_row();
+    model.add("big_id", UNUSED);
+    let row_with_both = model.write_row();
+    model.observe();
+    model.drop_column("id");
+    model.rename("big_id", "id");
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+    assert_eq!(model.read(&row_with_both), Ok(FIELDS));
+}
+
+#[test]
+fn a_replacement_holds_the_rows_that_lack_the_configured_column() {
+    for has_new_name in [false, true] {
+        let mut model = Model::new();
+        let old_row = model.write_row();
+        model.replace("order_id", "job_id");
+        let new_row = model.write_row();
+        if has_new_name {
+            model.update_configuration();
+        }
+
+        let held_row = if has_new_name { &old_row } else { &new_row };
+        model.release(held_row, "former_columns: {job_id: order_id}");
+        assert_eq!(model.read(&old_row), Ok(FIELDS));
+        assert_eq!(model.read(&new_row), Ok(FIELDS));
+    }
+}
+
+#[test]
+fn a_dropped_header_column_holds_new_rows_until_null_is_accepted() {
+    let mut model = Model::new();
+    let old_row = model.write_row();
+    model.drop_column("tenant");
+    let new_row = model.write_row();
+    model.release(&new_row, "former_columns: {tenant: null}");
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+    assert_eq!(model.read(&new_row), Ok(["id", "order_id", "payload", NULL]));
+}
+
+#[test]
+fn each_swap_of_two_names_needs_its_own_decision() {
+    let mut model = Model::new();
+    for setting in ["former_columns: {order_id: order_id, tenant: tenant}", "former_columns: {}"] {
+        let old_row = model.write_row();
+        model.swap("order_id", "tenant");
+        model.release(&old_row, setting);
+        assert_eq!(model.read(&old_row), Ok(FIELDS));
+        assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
+    }
+}
+
+#[test]
+fn a_followed_name_becomes_ambiguous_when_a_new_column_takes_it() {
+    let mut model = Model::new();
+    model.rename("order_id", "job_id");
+    model.observe();
+    model.add("order_id", UNUSED);
+    let row = model.write_row();
+    assert!(model.read(&row).unwrap_err().message.contains("ambiguous"));
+
+    model.update_configuration();
+    assert_eq!(model.read(&row), Ok(FIELDS));
+}
+
+#[test]
+fn null_in_a_replacement_counts_as_lost_only_in_older_rows() {
+    let mut model = Model::new();
+    model.replace("tenant", "tenant");
+    let resolver = model.observe();
+    let tuple = Tuple::from_values(model.columns.values().map(|_| Value::Null));
+    let old_rows = [(50, &tuple)].into_iter();
+    let new_rows = [(150, &tuple)].into_iter();
+    assert!(resolver.check_for_lost_values(new_rows).is_ok());
+
+    let failure = resolver.check_for_lost_values(old_rows.clone()).unwrap_err();
+    model.apply_fix(failure.known_fix().unwrap());
+    assert!(model.observe().check_for_lost_values(old_rows).is_ok());
+}
+
+#[test]
+fn a_rename_is_still_followed_after_a_restore_has_renumbered_the_columns() {
+    let mut model = Model::new();
+    let old_row = model.write_row();
+    model.drop_column("note");
+    model.observe();
+    model.rename("order_id", "job_id");
+
+    model.columns = (1..).zip(model.write_row()).collect();
+    model.last_number -= 1;
+    model.history = model.history.renumbered(&model.current_columns(), /* is_restored */ true);
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+    assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
+}
+
+#[test]
+fn random_renames_never_hold_a_row() {
+    let kinds =
+        [Migration::Rename, Migration::RenameBack, Migration::AddUnused, Migration::DropUnused];
+    for seed in 0..SEED_COUNT {
+        let (mut model, rows) = migrate_randomly(seed, &kinds);
+        model.assert_all_resolved(&rows);
+    }
+}
+
+#[test]
+fn one_printed_fix_releases_a_row_after_random_swaps_or_replacements_under_the_same_name() {
+    for kind in [Migration::Swap, Migration::ReplaceUnderSameName] {
+        for seed in 0..SEED_COUNT {
+            let (mut model, rows) =
+                migrate_randomly(seed, &[kind, Migration::AddUnused, Migration::DropUnused]);
+            let mut resolver = model.observe();
+            for row in &rows {
+                if let Err(hold) = model.read_with(&resolver, row) {
+                    model.apply_fix(&hold.fix);
+                    resolver = model.observe();
+                }
+                assert_eq!(
+                    model.read_with(&resolver, row),
+                    Ok(FIELDS),
+                    "{row:?} after {:?}",
+                    model.log
+                );
+            }
+            model.assert_all_resolved(&rows);
+        }
+    }
+}
+
+/// The printed fix is not applied, because it can only guess which of several new columns replaces which old one.
+#[test]
+fn a_row_is_held_or_correct_after_random_replacements_under_new_names() {
+    let kinds = [
+        Migration::ReplaceUnderNewName,
+        Migration::Rename,
+        Migration::AddUnused,
+        Migration::DropUnused,
+    ];
+    for seed in 0..SEED_COUNT {
+        let (mut model, rows) = migrate_randomly(seed, &kinds);
+        let resolver = model.observe();
+        for row in &rows {
+            if let Ok(values) = model.read_with(&resolver, row) {
+                assert_eq!(values, FIELDS, "{row:?} after {:?}", model.log);
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Migration {
+    Rename,
+    /// Gives a field's column its original name again.
+    RenameBack,
+    AddUnused,
+    DropUnused,
+    ReplaceUnderSameName,
+    ReplaceUnderNewName,
+    Swap,
+}
+
+/// Applies random migrations of these `kinds`, of which the relay observes only some. Returns a row from each state of the table.
+/// Some of the rows have been parked on the way.
+fn migrate_randomly(seed: u64, kinds: &[Migration]) -> (Model, Vec<Row>) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut model = Model::new();
+    let mut rows = vec![model.write_row()];
+    for step in 0..random.random_range(1..=MAX_MIGRATIONS) {
+        let (unused, used): (Row, Row) =
+            model.write_row().into_iter().partition(|cell| cell.value == UNUSED);
+        let Cell { name, value: field } = used.choose(&mut random).unwrap();
+        let new_name = format!("column_{step}");
+        match kinds.choose(&mut random).unwrap() {
+            Migration::Rename => model.rename(name, &new_name),
+            Migration::RenameBack => model.rename(name, field),
+            Migration::AddUnused => model.add(&new_name, UNUSED),
+            Migration::DropUnused => {
+                if let Some(cell) = unused.choose(&mut random) {
+                    model.drop_column(&cell.name);
+                }
+            }
+            Migration::ReplaceUnderSameName => model.replace(name, name),
+            Migration::ReplaceUnderNewName => model.replace(name, &new_name),
+            Migration::Swap => model.swap(name, &used.choose(&mut random).unwrap().name),
+        }
+        rows.push(model.write_row());
+
+        if random.random_bool(0.5) {
+            if random.random_bool(0.5) {
+                model.update_configuration();
+            }
+            let resolver = model.observe();
+            let parked = as_parked(&resolver, rows.choose(&mut random).unwrap());
+            rows.push(parked);
+        }
+    }
+    (model, rows)
+}

@@ -24,6 +24,10 @@ use super::fixture::{
 };
 use crate::support::{Relay, code_spans};
 
+/// Drops the event type's column, without which the relay does not read the table.
+const DROP_USED_COLUMN: &str = "ALTER TABLE outbox DROP type";
+const RESTORE_USED_COLUMN: &str = "ALTER TABLE outbox ADD type text DEFAULT 'happened'";
+
 // `unless "fault"` also runs the scenario with that sabotage enabled, and requires it to fail:
 // - `never_pin` lets a table's progress advance although the slot may have missed some of its rows.
 // - `skip_gate` streams a table's rows without first checking whether its publication has changed.
@@ -248,12 +252,7 @@ async fn an_unlogged_partition_is_a_gap(fixture: Fixture) -> ScenarioResult {
 
 async fn no_row_overtakes_a_gap_while_a_column_is_missing(fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
-    expect_order_despite_blocked_backfill(
-        fixture,
-        "ALTER TABLE outbox RENAME payload TO body",
-        "ALTER TABLE outbox RENAME body TO payload",
-    )
-    .await
+    expect_order_despite_blocked_backfill(fixture, DROP_USED_COLUMN, RESTORE_USED_COLUMN).await
 }
 
 /// A relay that switches to polling first drains its slot, which means that it delivers the events that are left in it.
@@ -265,12 +264,9 @@ async fn no_row_overtakes_a_gap_during_a_drain(mut fixture: Fixture) -> Scenario
 
 async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Fixture) -> ScenarioResult {
     fixture.admin_command(&["init"]);
-    let mut relay =
-        start_with_blocked_backfill(&fixture, "ALTER TABLE outbox RENAME payload TO body").await;
+    let mut relay = start_with_blocked_backfill(&fixture, DROP_USED_COLUMN).await;
     fixture.wait_for_stored_state("registry @? '$.tables.*.pin'").await;
-    fixture
-        .run_sql("ALTER TABLE outbox RENAME body TO payload; ALTER TABLE outbox RENAME TO events")
-        .await;
+    fixture.run_sql(&format!("{RESTORE_USED_COLUMN}; ALTER TABLE outbox RENAME TO events")).await;
     // A faulty relay would receive event 2 instead of reporting the rename. Stop waiting then too, so that the order check fails.
     relay
         .wait_status("the new name or an event", |status| {
@@ -393,29 +389,12 @@ async fn a_backlog_survives_the_rename_of_its_table_and_payload_column(
         .await;
     fixture.run_sql(&insert_event_sql("events", 2).replace("payload", "body")).await;
 
-    // In the WAL, event 1 has the column `payload`, and event 2 has `body`. With the new name, the relay halts at event 1.
-    let tables_with_payload_column =
-        |payload| json!([{"table": "public.events", "columns": {"payload": payload}}]);
-    fixture.set_source_option("tables", tables_with_payload_column("body"));
-    let mut relay = Relay::start(&fixture.settings);
-    let is_halted = |status: &serde_json::Value| status["state"] == "halted";
-    let status = relay
-        .wait_status("a halt or an event", |status| {
-            is_halted(status) || status["events_received"].as_u64().is_some_and(|count| count > 0)
-        })
-        .await;
-    expect_equal(&status["state"], "halted")?;
-    relay.terminate().await;
-
-    // With the old name, it delivers event 1 and halts at event 2.
-    fixture.set_source_option("tables", tables_with_payload_column("payload"));
-    let mut relay = Relay::start(&fixture.settings);
-    expect_first_deliveries(&relay, &[1]).await?;
-    relay.wait_status("the newer row", is_halted).await;
-    relay.terminate().await;
-
-    fixture.set_source_option("tables", tables_with_payload_column("body"));
-    expect_first_deliveries(&Relay::start(&fixture.settings), &[2]).await
+    // In the WAL, event 1 has the column `payload`, and event 2 has `body`.
+    fixture.set_source_option(
+        "tables",
+        json!([{"table": "public.events", "columns": {"payload": "body"}}]),
+    );
+    expect_first_deliveries(&Relay::start(&fixture.settings), &[1, 2]).await
 }
 
 /// Checks that a streamed event waits for an earlier one whose backfill `obstacle_sql` blocks, until `repair_sql` has run.

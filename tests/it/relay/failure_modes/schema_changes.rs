@@ -4,17 +4,17 @@ use crate::support::{Database, Reader, Record, Relay, Server, Settings, Topics, 
 
 on_postgres!(each_row_is_decoded_with_the_columns_it_was_written_with);
 
-/// Six events are written between changes to the table while no relay runs. The payload column is renamed before the
-/// sixth, so the relay delivers five events and halts until its configuration has the new name.
+/// Six events are written between changes to the table while no relay runs. The payload column is replaced before the
+/// sixth, so the relay delivers five events and halts until its configuration names the replacement.
 async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server) {
     let database = Database::create(server, /* name hint */ "a20").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), /* name hint */ "a20");
     topics.create("order", /* partitions */ 1, /* replicas */ 1, &[]).await;
     let settings = Settings::new(&database, &topics)
-        .with("routes.0.headers", serde_json::json!({"tenant": "${tenant}"}))
+        .with("routes.0.headers", serde_json::json!({"tenant": "${tenant}", "extra": "${extra}"}))
         .with("source.postgres.wal_sender_timeout", "2s");
-    // The header refers to the column `tenant`, which does not exist yet, so run `init` with settings that lack the header. `init`
+    // The headers refer to columns that do not exist yet, so run `init` with settings that lack the headers. `init`
     // creates the same objects either way.
     Relay::init(&Settings::new(&database, &topics), &database.admin_url());
 
@@ -32,7 +32,7 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     sql.run("COMMIT").await;
     sql.run("ALTER TABLE outbox DROP COLUMN type, ADD COLUMN type text").await;
     database.insert("order", "a", 5).await;
-    sql.run("ALTER TABLE outbox RENAME COLUMN payload TO body").await;
+    sql.run("ALTER TABLE outbox DROP COLUMN payload, ADD COLUMN body jsonb").await;
     let sixth = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
                  VALUES ('order', 'a', 'happened', '{\"n\": 6}')";
     sql.run(sixth).await;
@@ -49,7 +49,10 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     for part in ["outbox", "`payload`"] {
         assert!(status["reason"].as_str().unwrap().contains(part), "{status}");
     }
-    assert!(status["fix"].as_str().unwrap().contains("`columns: {payload: …}`"), "{status}");
+    assert!(
+        status["fix"].as_str().unwrap().contains("`former_columns: {body: payload}`"),
+        "{status}"
+    );
     let halt_messages = relay.log().matches("halted: cannot read the next change").count();
     assert_eq!(halt_messages, 1, "{}", relay.log());
 
@@ -65,9 +68,9 @@ async fn each_row_is_decoded_with_the_columns_it_was_written_with(server: Server
     assert_first_five_events(reader.read_to_end());
     assert!(relay.terminate().await.success());
 
-    // With the new column name, the relay delivers the sixth event.
-    let columns = serde_json::json!({"payload": "body"});
-    let settings = settings.with("source.postgres.tables.0.columns", columns);
+    // With the printed setting, the relay delivers the sixth event.
+    let former_columns = serde_json::json!({"body": "payload"});
+    let settings = settings.with("source.postgres.tables.0.former_columns", former_columns);
     let _relay = Relay::streaming(&settings).await;
     let records = reader.read_count(6);
     assert_eq!((records.len(), records[5].text()), (6, "{\"n\": 6}"));

@@ -129,24 +129,24 @@ async fn wait_received(relay: &Relay, events: f64) {
     super::wait_metric(relay, "pgoutbox_events_received_total", &[], events).await;
 }
 
-/// A renamed payload column halts the relay within a transaction, whose commit it therefore never reaches. The relay must
+/// A dropped payload column halts the relay within a transaction, whose commit it therefore never reaches. The relay must
 /// stop without waiting for it, and must log that the transaction is unfinished.
 async fn a_stop_does_not_wait_for_a_transaction_that_cannot_be_read(server: Server) {
     let fixture = Fixture::new(server, "within").await;
     let long_grace = fixture.settings.clone().with("grace_period", "1h");
-    let mut relay = Relay::streaming(&long_grace).await;
 
     let sql = fixture.database.sql();
     sql.run("BEGIN").await;
     fixture.write_events(1..=1).await;
-    sql.run("ALTER TABLE outbox RENAME payload TO body").await;
+    sql.run("ALTER TABLE outbox DROP payload, ADD body jsonb").await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, body)
                   VALUES ('order', 'a', 'happened', '{}')";
     sql.run(insert).await;
     sql.run("COMMIT").await;
 
-    // The relay's periodic catalog check can notice the renamed column, and halt before the transaction arrives. Waiting for event 1
-    // ensures that the relay is really within the transaction.
+    // A relay that is already running would open a new session for the migration, so the stop could come between two sessions.
+    let mut relay = Relay::start(&long_grace);
+    // Waiting for event 1 ensures that the relay is really within the transaction.
     wait_received(&relay, 1.0).await;
     relay.wait_state("halted").await;
     assert!(relay.terminate().await.success());

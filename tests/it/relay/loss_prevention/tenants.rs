@@ -12,7 +12,7 @@ use crate::support::{PrivatePostgres, Server};
 
 on_postgres!(
     a_locked_tenant_loses_nothing,
-    a_tenant_with_a_renamed_column_loses_nothing,
+    a_tenant_with_swapped_columns_loses_nothing,
     a_table_renamed_into_the_pattern_is_read_from_its_first_row
 );
 
@@ -20,13 +20,12 @@ async fn a_locked_tenant_loses_nothing(server: Server) {
     assert_migration_loses_nothing(server, "BEGIN; LOCK TABLE tenant_b", "COMMIT").await;
 }
 
-async fn a_tenant_with_a_renamed_column_loses_nothing(server: Server) {
-    assert_migration_loses_nothing(
-        server,
-        "ALTER TABLE tenant_b RENAME payload TO draft",
-        "ALTER TABLE tenant_b RENAME draft TO payload",
-    )
-    .await;
+async fn a_tenant_with_swapped_columns_loses_nothing(server: Server) {
+    // Both names are ambiguous until the same statements swap them back.
+    let swap = "ALTER TABLE tenant_b RENAME payload TO draft;
+                ALTER TABLE tenant_b RENAME type TO payload;
+                ALTER TABLE tenant_b RENAME draft TO type";
+    assert_migration_loses_nothing(server, swap, swap).await;
 }
 
 /// Asserts that an event in `tenant_b` survives retention and is delivered after a migration, during which only

@@ -244,7 +244,11 @@ async fn a_resend_waits_for_a_column_of_its_filter() {
     fixture.start_resend_stuck_at_event_3("--since 1h").await;
     relay.terminate().await;
 
-    sql.run("ALTER TABLE outbox RENAME created_at TO other").await;
+    // The relay would follow a mere rename, so a column that is not a timestamp takes the name.
+    sql.run(
+        "ALTER TABLE outbox RENAME created_at TO other; ALTER TABLE outbox ADD created_at text",
+    )
+    .await;
     fixture.respond_by_event_number(|_| 204);
     let _relay = Relay::streaming(&fixture.outbox.settings).await;
     fixture
@@ -253,7 +257,8 @@ async fn a_resend_waits_for_a_column_of_its_filter() {
         )
         .await;
 
-    sql.run("ALTER TABLE outbox RENAME other TO created_at").await;
+    sql.run("ALTER TABLE outbox DROP created_at; ALTER TABLE outbox RENAME other TO created_at")
+        .await;
     fixture.assert_exit_and_output(0, "resend", "done");
     fixture.assert_key_ends_on(4);
 }
