@@ -148,10 +148,11 @@ async fn find_scheduled(
         TraceTarget::Key(key) => (Role::AggregateId, key),
     };
     let mut events = Vec::new();
-    for table in ScheduleTable::all(source) {
+    for mut table in ScheduleTable::all(source) {
         if table_filter.includes_table(&table.outbox.schema, &table.outbox.table)
             || table_filter.includes_table(&table.name.schema, &table.name.table)
         {
+            table.describe_outbox(session, source).await?;
             let rows = table.find(session, role, value).await?;
             events.extend(rows.into_iter().map(|row| TracedEvent::scheduled(&table, row)));
         }

@@ -164,12 +164,14 @@ impl CommittedEvents {
     /// to their outboxes, it advances the cutoff to the present, so that the wait includes their new rows.
     async fn check_schedules(&mut self) -> Result<Option<String>, Failure> {
         let session = self.session.get().await?;
-        for table in &self.schedules {
+        // All shards have the same tables.
+        let Some((source, _)) = self.shards.first() else { return Ok(None) };
+        for table in &mut self.schedules {
             if table.has_due(session, self.cutoff_time).await.is_ok_and(|has_due| !has_due) {
                 continue;
             }
             // Events are still due, or the query has failed. The table's status says whether an error keeps them from being moved.
-            let status = table.status(session).await?;
+            let status = table.status(session, source).await?;
             return match status.error() {
                 Some((cause, Some(fix))) => Err(Failure::fixable(cause).fix(fix)),
                 Some((cause, None)) => Err(Failure::fixable(cause)),

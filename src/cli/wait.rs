@@ -26,7 +26,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The kinds of problem in a relay's status that explain why events are late. `CatchUp` is the delivery of parked events
 /// after an outage. The kind that only says "not streaming" is left out, because it names no cause. This command's own checks of the
 /// database and the sinks are then more useful.
-const DELAYING_PROBLEMS: [ProblemKind; 10] = [
+const DELAYING_PROBLEMS: [ProblemKind; 11] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
     ProblemKind::SourceUnreachable,
@@ -35,6 +35,7 @@ const DELAYING_PROBLEMS: [ProblemKind; 10] = [
     ProblemKind::Blocked,
     ProblemKind::Gap,
     ProblemKind::Parked,
+    ProblemKind::MissingColumn,
     ProblemKind::Backfill,
     ProblemKind::CatchUp,
 ];

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `look` | Takes the samples, which are also called *looks*, as in the report's `looked_at` |
 //! | `tables` | Samples the outbox tables and the stored state |
+//! | `columns` | Finds the configured columns that a migration has renamed or removed |
 //! | `watcher`, `report` | Build the report, and define its fields |
 //! | `age` | Estimates how old a WAL position is, which gives the lag in seconds |
 //! | `forecast` | Extrapolates when the retained WAL will have used up a given space |
@@ -22,6 +23,7 @@
 //! | `backfill` | Computes the progress and remaining time of a backfill |
 
 mod backfill;
+mod columns;
 mod report;
 mod archiver;
 mod look;
@@ -40,6 +42,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_
 use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
+pub use columns::ColumnReport;
 pub use report::{HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender};
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
@@ -329,6 +332,7 @@ impl Monitor {
             backfill: self.tables.backfill,
             receipts: self.tables.receipts.clone(),
             incomplete_keys: self.tables.incomplete_keys.clone(),
+            columns: self.tables.columns.report.clone(),
             schedules: self.tables.schedules.clone(),
             shards: read_shard_statuses(session, config).await?,
             // The inbox is the optional table in which consumers detect duplicates.
@@ -409,6 +413,7 @@ impl Monitor {
 
         report.incomplete_keys.clone_from(&self.tables.incomplete_keys);
         report.receipts.clone_from(&self.tables.receipts);
+        report.columns.clone_from(&self.tables.columns.report);
         report.schedules.clone_from(&self.tables.schedules);
         report.standbys = self.check_standbys(target, session, report.slot.as_ref()).await;
         report.shards = match read_shard_statuses(session, &target.config).await {

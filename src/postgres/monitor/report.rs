@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::backfill::BackfillProgress;
+use super::columns::ColumnReport;
 use crate::postgres::client::ManagedServer;
 use crate::postgres::jobs::resend::IncompleteStatus;
 use crate::postgres::jobs::schedule::ScheduleStatus;
@@ -83,6 +84,9 @@ pub struct SlotReport {
     /// The status of each schedule table, in which events wait until they are due.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ScheduleStatus>,
+    /// The configured columns that a migration has renamed or removed. The JSON status has them as problems.
+    #[serde(skip)]
+    pub columns: ColumnReport,
     /// The status of the set of shards. `None` for an unsharded relay that is not being resharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<SetStatus>,

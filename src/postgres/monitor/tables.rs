@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
+use tracing::debug;
 
 use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
+use super::columns::ColumnMonitor;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::jobs::resend::IncompleteStatus;
@@ -36,6 +38,7 @@ pub(super) struct TableMonitor {
     pub(super) receipts: Option<ReceiptStatus>,
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
+    pub(super) columns: ColumnMonitor,
     /// Determines the lag beyond which the relay parks waiting events.
     pub(super) budget: Option<SlotBudget>,
     /// Combines the progress of the tables into that of the whole backfill.
@@ -73,6 +76,12 @@ impl TableMonitor {
         self.read_receipts(session, &stored).await;
         self.incomplete_keys =
             IncompleteStatus::of(&incomplete::read(session, stored.set_name()).await?);
+
+        if let Some(state) = stored.current_state()
+            && let Err(failure) = self.columns.sample(session, source, state).await
+        {
+            debug!(%failure, "cannot compare the columns with the configuration; keeping the previous result");
+        }
 
         // A state that was copied from another database, as by restoring a dump, is not trusted, so its gaps are not counted.
         let may_have_gaps =

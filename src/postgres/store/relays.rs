@@ -60,7 +60,11 @@ pub fn status_column_conflict(
         let is_sharded = entry.key.is_some() || table.shard_key.is_some();
         let is_disjoint = !is_sharded
             && entry.filter.as_ref().zip(filter).is_some_and(|(theirs, ours)| theirs != ours);
-        entry.mark.as_ref().is_some_and(|it| it.column == status_column.column) && !is_disjoint
+        entry
+            .mark
+            .as_ref()
+            .is_some_and(|it| it.with_current_name(table).column == status_column.column)
+            && !is_disjoint
     };
     let polls_same_rows = |relay: &&StoredState| relay.entry(table).is_some_and(competes);
 

@@ -142,7 +142,18 @@ impl StoredState {
     /// progress. `config` is the relay's configuration, if it is known.
     pub fn effective_state(&self, catalog: &Catalog, config: Option<&PostgresConfig>) -> State {
         let state = self.state_assuming_trusted(catalog, config);
-        if self.is_trusted { state } else { state.for_logical_copy(catalog) }
+        let mut state = if self.is_trusted { state } else { state.for_logical_copy(catalog) };
+
+        // A status column that was renamed since the relay last ran still says which rows are processed.
+        for table in catalog.tables.values() {
+            if let Some(stored) = state.entry(table.oid).and_then(|entry| entry.mark.as_ref())
+                && !table.has_column(&stored.column)
+            {
+                let renamed = stored.with_current_name(table);
+                state.edit_entry(table.oid, |entry| entry.mark = Some(renamed));
+            }
+        }
+        state
     }
 
     /// Like [`Self::effective_state`], but keeps the progress even if the state is not trusted.

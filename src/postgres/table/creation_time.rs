@@ -1,7 +1,8 @@
 //! Describes the two columns by which a row is matched with its receipt: the event ID and the creation time.
 //!
 //! A receipt holds digests of both values. The audit stores a *signature* of the columns, a text of their names and
-//! types, to notice a migration after which existing rows no longer match their receipts.
+//! types, to notice a migration after which existing rows no longer match their receipts. A rename changes no value, so a
+//! signature with a former name stays valid.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -46,6 +47,23 @@ impl Table {
     /// - The table has no ID column.
     /// - The ID is a timestamp. `pgoutbox.parked` formats it differently, so a parked event's ID would not match its row.
     pub fn receipt_signature(&self) -> Option<String> {
+        self.receipt_signature_with(&self.id_column, &self.creation_column()?.name)
+    }
+
+    /// Whether `stored` is the table's [`Self::receipt_signature`], with the current or any former names of the columns.
+    pub fn has_receipt_signature(&self, stored: &str) -> bool {
+        let Some(time) = self.creation_column() else { return false };
+        for id_name in self.all_names_of(&self.id_column) {
+            for time_name in self.all_names_of(&time.name) {
+                if self.receipt_signature_with(id_name, time_name).as_deref() == Some(stored) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    fn receipt_signature_with(&self, id_name: &str, time_name: &str) -> Option<String> {
         let id_column = self.column(&self.id_column)?;
         if TIMESTAMP_TYPES.contains(&id_column.type_oid) {
             return None;
@@ -55,11 +73,24 @@ impl Table {
         // The precision is part of the signature, because lowering it rounds the stored times.
         let precision =
             time.modifier.filter(|digits| *digits >= 0).unwrap_or(DEFAULT_TIMESTAMP_PRECISION);
-        Some(format!("{}/{}:{}:{precision}", self.id_signature(), time.name, time.type_oid))
+        Some(format!(
+            "{}/{time_name}:{}:{precision}",
+            self.id_signature_with(id_name),
+            time.type_oid
+        ))
     }
 
     /// Returns the signature of the ID column, which changes whenever the text of a row's ID may have changed.
     pub fn id_signature(&self) -> String {
+        self.id_signature_with(&self.id_column)
+    }
+
+    /// Whether `stored` is the table's [`Self::id_signature`], with the current or a former name of the column.
+    pub fn has_id_signature(&self, stored: &str) -> bool {
+        self.all_names_of(&self.id_column).iter().any(|name| self.id_signature_with(name) == stored)
+    }
+
+    fn id_signature_with(&self, id_name: &str) -> String {
         // A migration to a wider type, such as from `integer` to `bigint`, does not change the text of any ID. The signature names
         // the widest type, so that such a migration does not change it either. A missing column has the type OID 0.
         let widest_type = match self.column(&self.id_column).map_or(0, |it| it.type_oid) {
@@ -67,7 +98,7 @@ impl Table {
             types::VARCHAR => types::TEXT,
             other => other,
         };
-        format!("{}:{widest_type}", self.id_column)
+        format!("{id_name}:{widest_type}")
     }
 
     /// Returns the SQL type that normalizes an event ID from the user. For example, a cast to `uuid` turns an uppercase UUID
@@ -79,6 +110,14 @@ impl Table {
             types::BYTEA => Some("bytea"),
             _ => None,
         }
+    }
+
+    /// Returns a column's current name, and those of its former names that no other column has taken.
+    fn all_names_of<'a>(&'a self, column: &'a str) -> Vec<&'a str> {
+        let mut names = self.resolver.history().former_names(column);
+        names.retain(|former| !self.has_column(former));
+        names.push(column);
+        names
     }
 
     fn creation_column(&self) -> Option<&TableColumn> {

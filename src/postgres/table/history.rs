@@ -99,6 +99,20 @@ impl ColumnHistory {
         self.names.is_empty()
     }
 
+    /// Returns the earlier names of the column that is now called `name`, except those by which the configuration means another column.
+    pub fn former_names(&self, name: &str) -> Vec<&str> {
+        let is_wanted = |number: i16| {
+            !self.dropped.contains_key(&number) && self.latest_name(number) == Some(name)
+        };
+        let Some((number, names)) = self.names.iter().find(|(number, _)| is_wanted(**number))
+        else {
+            return Vec::new();
+        };
+        let is_former =
+            |former: &&str| *former != name && self.uses.get(*former).is_none_or(|it| it == number);
+        names.iter().map(String::as_str).filter(is_former).collect()
+    }
+
     /// Records the current names of the columns, and which columns are gone.
     fn record_columns(&mut self, current: &CurrentColumns) {
         for number in self.names.keys().filter(|number| !current.contains(**number)) {

@@ -45,6 +45,8 @@ pub enum ProblemKind {
     /// A Cassandra outbox has rows that the relay does not read.
     UnreadRows,
     Parked,
+    /// A configured column is gone or ambiguous, so the events of its table wait.
+    MissingColumn,
     IncompleteKeys,
     TopicRecreated,
     /// Subjects cannot be refreshed from the schema registry.
@@ -60,6 +62,8 @@ pub enum ProblemKind {
     Retention,
     /// A firing alert that no other problem explains.
     Alert,
+    /// The relay follows a renamed column, whose former name is still in the configuration.
+    RenamedColumn,
     Backfill,
     /// Parked events are being delivered, because their destination has recovered.
     CatchUp,
@@ -73,7 +77,7 @@ pub enum ProblemKind {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Problem {
     pub kind: ProblemKind,
-    /// The name of the sink, schedule table or alert metric, for a kind that can occur more than once.
+    /// The name of the sink, table or alert metric, for a kind that can occur more than once.
     pub subject: Option<String>,
     pub severity: Severity,
     pub cause: String,

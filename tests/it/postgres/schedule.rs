@@ -3,6 +3,7 @@
 //! The relay's role has only the privileges that `init` grants. The tests identify each event by its event type.
 //! This file also holds the fixture that the submodules share.
 
+mod columns;
 mod errors;
 mod operations;
 mod order;

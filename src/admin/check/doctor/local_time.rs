@@ -3,11 +3,11 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::partition_key::partitioned_by;
-use crate::config::TableConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -52,8 +52,10 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     };
     let zone: &str = zone.get(0);
 
+    let catalog = Catalog::read(session, &config.source, /* known */ Vec::new()).await?;
     for table in &publication::configured_tables(session, &config.source).await? {
         let name = TableName::from(table);
+        let Some(table) = catalog.find(table) else { continue };
         for (column, effect) in time_columns(table) {
             if holds_local_time(session, &name, column).await? {
                 let message = format!(
@@ -69,15 +71,21 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 }
 
 /// Returns the columns that give a row's age, each with a description of what goes wrong if it is misread.
-fn time_columns(table: &TableConfig) -> Vec<(&str, String)> {
+fn time_columns(table: &Table) -> Vec<(&str, String)> {
     let resend = "`resend` selects the wrong time range";
     let retention = "`retention` deletes published rows too early or too late";
-    let retention_column =
-        table.retention.as_ref().map(|config| config.column.as_deref().unwrap_or(CREATED_AT));
+    let created_at = table.resolver.current_name(CREATED_AT);
+    let retention_column = table
+        .config
+        .retention
+        .as_ref()
+        .map(|config| config.column.as_deref().unwrap_or(created_at));
     match retention_column {
-        None => vec![(CREATED_AT, resend.to_owned())],
-        Some(CREATED_AT) => vec![(CREATED_AT, format!("{retention}, and {resend}"))],
-        Some(column) => vec![(column, retention.to_owned()), (CREATED_AT, resend.to_owned())],
+        None => vec![(created_at, resend.to_owned())],
+        Some(column) if column == created_at => {
+            vec![(created_at, format!("{retention}, and {resend}"))]
+        }
+        Some(column) => vec![(column, retention.to_owned()), (created_at, resend.to_owned())],
     }
 }
 

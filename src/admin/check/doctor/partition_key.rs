@@ -4,8 +4,8 @@
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
-use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -37,16 +37,17 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     let Context { config, session, .. } = context;
     let mut findings = Vec::new();
     // Without a configured slot, the relay uses a temporary one and marks no rows.
-    if config.source.slot.is_none() {
+    if config.source.slot.is_none() || config.source.table_configs().all(|it| it.mark.is_none()) {
         return Ok(findings);
     }
 
-    for table in &publication::configured_tables(session, &config.source).await? {
+    let catalog = Catalog::read(session, &config.source, /* known */ Vec::new()).await?;
+    for table in catalog.tables.values() {
         // The setting `mark` configures the table's status column.
-        let Some(mark) = &table.mark else { continue };
-        let name = TableName::from(table);
+        let Some(mark) = &table.config.mark else { continue };
+        let name = &table.name;
         let column = &mark.column;
-        let Some(parent) = partitioned_by(session, &name, column).await? else { continue };
+        let Some(parent) = partitioned_by(session, name, column).await? else { continue };
         let message = format!(
             "has its status column `{column}` in the partition key of `{parent}`: a marked row \
              that moves to another partition appears in the WAL as an insert and is sent twice"

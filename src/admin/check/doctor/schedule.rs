@@ -15,10 +15,10 @@ const SUBJECT: &str = "schedule";
 pub(super) async fn check(
     Context { config, session, .. }: &Context<'_>,
 ) -> Result<Vec<Finding>, Failure> {
-    let configured = ScheduleTable::all(&config.source);
+    let mut configured = ScheduleTable::all(&config.source);
     let mut findings = Vec::new();
-    for table in &configured {
-        let status = table.status(session).await?;
+    for table in &mut configured {
+        let status = table.status(session, &config.source).await?;
         // The error is the cause of a failure, together with its fix if one is known.
         let error = status.error();
         // Even without an error, there are two things to warn about: rows are overdue, or the table is the target of a logical

@@ -19,7 +19,8 @@ impl Init<'_> {
         let Context { config, settings, session } = self.context;
         for table in ScheduleTable::all(&config.source) {
             // Check and grant the privileges of the relay's user, who may differ from the user who runs `init`.
-            let table = table.for_role(&settings.user);
+            let mut table = table.for_role(&settings.user);
+            table.describe_outbox(session, &config.source).await?;
             let exists = existing_tables(session).await?.contains(&table.name);
             if !exists {
                 // The SQL refuses to create the table if a publication would include it, because logical replication fails on a subscriber

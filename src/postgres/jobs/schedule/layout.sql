@@ -11,12 +11,22 @@ WITH pair AS (
            (SELECT CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum) AS own_default,
            CASE WHEN attname = $mark$ THEN $unsent$ WHEN NOT atthasdef AND attidentity = '' THEN 'now()' END AS fresh_value
     FROM pg_attribute, pair WHERE attrelid = outbox AND attnum > 0 AND NOT attisdropped
-), source AS (
-    SELECT attname, atttypid AS source_type FROM pg_attribute, pair
+), scheduled AS (
+    SELECT attname AS source_name, atttypid AS source_type FROM pg_attribute, pair
     WHERE attrelid = schedule AND attnum > 0 AND NOT attisdropped
       AND attname NOT IN ($own_columns$)
+), renamed AS (
+    -- The outbox's columns that the schedule table has only under a former name.
+    SELECT former_name, current_name,
+           former_name IN (SELECT attname FROM target)
+               OR count(*) OVER (PARTITION BY former_name) > 1 OR count(*) OVER (PARTITION BY current_name) > 1 AS is_ambiguous
+    FROM unnest($former_names$::name[], $current_names$::name[]) AS recorded (former_name, current_name)
+    WHERE former_name IN (SELECT source_name FROM scheduled) AND current_name NOT IN (SELECT source_name FROM scheduled)
+), source AS (
+    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type
+    FROM scheduled LEFT JOIN renamed ON former_name = source_name AND NOT is_ambiguous
 ), paired AS (
-    SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(attname) END AS expression
+    SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(source_name) END AS expression
     FROM target FULL JOIN source USING (attname)
 ), obstacles (rank, obstacle, fix) AS (
     SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
@@ -35,19 +45,24 @@ WITH pair AS (
        OR EXISTS (SELECT FROM unnest('{SELECT,UPDATE,DELETE}'::text[]) AS needed WHERE NOT has_table_privilege($role$, schedule, needed))
        OR EXISTS ($denied_sequences$)
     UNION ALL
-    SELECT 4, format('the outbox has no column `%s`', attname),
-           format('rename the column as in the outbox, or discard its values: `ALTER TABLE %s DROP %I`', $schedule_name$, attname)
+    SELECT 4, format('column `%s` is ambiguous: the outbox has renamed such a column to `%s`', former_name, current_name),
+           format('`ALTER TABLE %s RENAME %I TO %I`, or if it has other values, `ALTER TABLE %1$s ADD %3$I %4$s`',
+                  $schedule_name$, former_name, current_name, type_name)
+    FROM renamed JOIN target ON attname = current_name WHERE is_ambiguous AND NOT is_fresh
+    UNION ALL
+    SELECT 5, format('the outbox has no column `%s`', source_name),
+           format('rename the column as in the outbox, or discard its values: `ALTER TABLE %s DROP %I`', $schedule_name$, source_name)
     FROM paired WHERE atttypid IS NULL AND attname <> 'deliver_at'
     UNION ALL
-    SELECT 5, format('column `%s` has another type in the outbox', attname),
+    SELECT 6, format('column `%s` has another type in the outbox', source_name),
            format('`ALTER TABLE %s ALTER %I DROP DEFAULT, ALTER %2$I TYPE %3$s USING %2$I%5$s::%3$s, ALTER %2$I SET DEFAULT %4$s`',
-                  $schedule_name$, attname, type_name, coalesce(own_default, 'NULL'),
+                  $schedule_name$, source_name, type_name, coalesce(own_default, 'NULL'),
                   -- There is no cast between two enums.
                   (SELECT '::text' FROM pg_type WHERE oid = atttypid AND typcategory IN ('E', 'A')))
-    FROM paired WHERE NOT is_fresh AND atttypid <> source_type AND attname <> 'deliver_at'
+    FROM paired WHERE NOT is_fresh AND atttypid <> source_type AND source_name <> 'deliver_at'
       AND NOT ARRAY[atttypid, source_type] <@ ARRAY['text'::regtype::oid, 'varchar'::regtype::oid]
     UNION ALL
-    SELECT 6, format('the outbox requires column `%s`', attname),
+    SELECT 7, format('the outbox requires column `%s`', attname),
            CASE WHEN attname IN ($own_columns$)
                 THEN format('the schedule reserves that name: give the column a default, or `ALTER TABLE %s ALTER %I DROP NOT NULL`', $outbox_name$, attname)
                 ELSE format('`ALTER TABLE %s ADD %I %s`, and fill it in the same transaction', $schedule_name$, attname, type_name) END

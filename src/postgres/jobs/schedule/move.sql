@@ -25,6 +25,10 @@ BEGIN
     END IF;
     -- The lock of any writer. It keeps the columns from changing after the check.
     LOCK TABLE ONLY $outbox$, $schedule$ IN ROW EXCLUSIVE MODE;
+    -- A migration has committed since the relay built this statement. The next round uses the new names.
+    IF NOT $has_described_columns$ THEN
+        RETURN;
+    END IF;
     SELECT * INTO layout FROM ($layout$) AS described;
     IF layout.obstacle IS NOT NULL THEN
         RAISE USING MESSAGE = layout.obstacle;

@@ -46,8 +46,9 @@ pub fn start_mover(
     relay: Receiver<RelayStatus>,
 ) -> JoinSet<()> {
     let mut task = JoinSet::new();
-    let tables =
-        Vec::from_iter(ScheduleTable::all(&config.source).into_iter().map(TableMover::new));
+    let source = Arc::new(config.source.clone());
+    let mover_of = |table| TableMover::new(table, Arc::clone(&source));
+    let tables = Vec::from_iter(ScheduleTable::all(&source).into_iter().map(mover_of));
     if !tables.is_empty() {
         let session = Connector::new(config, settings).session("schedule");
         task.spawn(run(tables, session, metrics, relay));
@@ -105,6 +106,7 @@ async fn run(
 
 struct TableMover {
     table: ScheduleTable,
+    source: Arc<PostgresConfig>,
     /// Decides where in the table's index the next scan starts, so that it can skip the entries of moved rows.
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
@@ -119,9 +121,10 @@ struct TableMover {
 }
 
 impl TableMover {
-    fn new(table: ScheduleTable) -> Self {
+    fn new(table: ScheduleTable, source: Arc<PostgresConfig>) -> Self {
         Self {
             table,
+            source,
             cursor: ScanCursor::new(Instant::now()),
             max_batch_rows: MAX_BATCH_ROWS,
             skips_locked: false,
@@ -168,8 +171,9 @@ impl TableMover {
         // the batch. That should happen only once failures or slow moves have reduced `max_batch_rows` to 1. A small allowance is
         // therefore rounded up to 2.
         let batch_rows = allowance.max(2).min(self.max_batch_rows);
-        let round = MoveRound {
-            table: &self.table,
+        let mut round = MoveRound {
+            table: &mut self.table,
+            source: &self.source,
             start: &self.cursor.start(began),
             batch_rows,
             scan_limit: self.max_batch_rows * SCANNED_ROWS_PER_BATCH_ROW,

@@ -1,6 +1,6 @@
 //! Runs the SQL of one *round*, in which the mover task moves a batch of due rows from a schedule table to its outbox.
 //!
-//! A round begins with a read-only *probe*. If a row is due, a catalog query and the move follow. A row whose move fails
+//! A round begins with a read-only *probe*. If a row is due, catalog queries and the move follow. A row whose move fails
 //! keeps the message in its `error` column. If that error is temporary, the row is *deferred* until `schedule_retry_at`.
 //! A deferred or locked row *blocks* the later rows of its key. A *position* is a pair `deliver_at, schedule_id`.
 //!
@@ -16,6 +16,7 @@ use tokio_postgres::SimpleQueryRow;
 use super::cursor::ScanStart;
 use super::status::INDEX_SCAN_LIMITS;
 use super::table::{ScheduleTable, do_block};
+use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
@@ -69,7 +70,8 @@ const FRAGMENTS: [(&str, &str); 10] = [
 
 /// The parameters of one round.
 pub(super) struct MoveRound<'a> {
-    pub(super) table: &'a ScheduleTable,
+    pub(super) table: &'a mut ScheduleTable,
+    pub(super) source: &'a PostgresConfig,
     /// The position at which the scan starts, and the keys that rows before that position block. `blocked_keys` is `None` if there are
     /// too many such keys to remember.
     pub(super) start: &'a ScanStart,
@@ -112,7 +114,7 @@ pub(super) struct MovedBatch {
 }
 
 impl MoveRound<'_> {
-    pub(super) async fn run(&self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
+    pub(super) async fn run(&mut self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let operation = format!("moving scheduled events from `{}`", self.table.name);
         // Only the move uses the key column.
         let no_key = "";
@@ -126,12 +128,17 @@ impl MoveRound<'_> {
             return Ok(RoundOutcome { next, ..idle });
         }
 
+        self.table.describe_outbox(session, self.source).await?;
         let catalog = session
             .query_text_rows(&operation, Limits::INHERITED, &self.sql(CATALOG, no_key))
             .await?;
         let [subscription, key] = first_row_values(&catalog);
         if !subscription.is_empty() {
             return Ok(RoundOutcome { subscription: Some(subscription.to_owned()), ..idle });
+        }
+
+        if let Some(hold) = self.table.column_hold() {
+            return Err(hold);
         }
 
         // Without an aggregate ID, each row is its own key.

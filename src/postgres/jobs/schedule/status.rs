@@ -41,9 +41,9 @@ pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
     .with_statement(Duration::from_secs(5))
     .with_lock(Duration::from_millis(100));
 
-/// The SQL for the event ID of a row whose table has the alias `found`. `$id$` is the name of the event ID's column. A serial event
+/// The SQL for the event ID of a row whose table has the alias `found`. `$ids$` has the possible names of the event ID's column. A serial event
 /// ID is assigned only when the row is moved to the outbox, so the expression falls back to the row's `schedule_id`.
-const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
+const EVENT_ID: &str = "coalesce((SELECT min(to_jsonb(found.*) ->> id.name) FROM unnest($ids$) AS id (name)), 'schedule_id ' || schedule_id)";
 
 /// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan stops at 10,000 rows.
 ///
@@ -120,8 +120,9 @@ impl ScheduleStatus {
         previous: &[Self],
     ) -> Vec<Self> {
         let mut all = Vec::new();
-        for schedule in ScheduleTable::all(source) {
-            all.push(schedule.status(session).await.unwrap_or_else(|failure| {
+        for mut schedule in ScheduleTable::all(source) {
+            let status = schedule.status(session, source).await;
+            all.push(status.unwrap_or_else(|failure| {
                 let table = schedule.name.to_string();
                 let known =
                     previous.iter().find(|it| it.table == table).cloned().unwrap_or_default();
@@ -189,7 +190,12 @@ pub(super) fn subscription_message(table: &str, subscription: &str) -> String {
 }
 
 impl ScheduleTable {
-    pub async fn status(&self, session: &SqlSession) -> Result<ScheduleStatus, Failure> {
+    pub async fn status(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+    ) -> Result<ScheduleStatus, Failure> {
+        self.describe_outbox(session, source).await?;
         // An obstacle is a problem that keeps all rows from being moved.
         let obstacle = self.obstacle(session).await?;
         let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));

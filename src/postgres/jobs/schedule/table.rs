@@ -1,15 +1,22 @@
 //! Describes a *schedule table*, which holds the events of one outbox until they are due and are *moved* there.
 //!
 //! All statements on such a table are templates with `$name$` placeholders, which this module fills in.
+//!
+//! After a migration, the configuration, the outbox and the schedule table may each have another name for the same column.
+//! [`ScheduleTable::describe_outbox`] reads the history that relates them. Without it, the statements use the configured names.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
-use crate::outbox::Role;
+use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{
     TableName, dollar_quote, fill_template, literal, qualified, text_array,
 };
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
@@ -18,7 +25,7 @@ use crate::primitives::failure::Failure;
 const COMMENT_PREFIX: &str = "Scheduled events for ";
 
 /// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
-const FRAGMENTS: [(&str, &str); 6] = [
+const FRAGMENTS: [(&str, &str); 7] = [
     // This query compares the schedule table with its outbox. Its first two columns are a problem that prevents any move, and its fix.
     ("$layout$", include_str!("layout.sql")),
     // These bookkeeping columns belong to the schedule table itself.
@@ -41,6 +48,9 @@ const FRAGMENTS: [(&str, &str); 6] = [
     ("$subscription$", "(SELECT min(subname::text) FROM pg_subscription_rel JOIN pg_subscription AS subscription ON subscription.oid = srsubid
         WHERE srrelid = (SELECT class.oid FROM pg_class AS class
                          WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name))"),
+    // This condition holds as long as the outbox has the columns that `ScheduleTable::describe_outbox` has found.
+    ("$has_described_columns$", "($described_columns$ = ARRAY(SELECT attname::text FROM pg_attribute
+        WHERE attrelid = to_regclass($outbox_name$) AND attnum > 0 AND NOT attisdropped ORDER BY attnum))"),
     // A row that is inserted with a past time counts as due only from its insertion.
     ("$due_since$", "greatest(deliver_at, schedule_created_at)"),
 ];
@@ -53,6 +63,8 @@ pub struct ScheduleTable {
     pub(super) allows_published: bool,
     /// The relay's database role, if it differs from that of the SQL session.
     role: Option<String>,
+    /// The outbox as the catalog describes it. It is `None` if it has not been read, or the outbox does not exist.
+    described_outbox: Option<Arc<Table>>,
 }
 
 impl ScheduleTable {
@@ -65,6 +77,7 @@ impl ScheduleTable {
                 outbox: outbox.clone(),
                 allows_published,
                 role: None,
+                described_outbox: None,
             })
         };
         source.tables.iter().filter_map(schedule_of).collect()
@@ -75,21 +88,63 @@ impl ScheduleTable {
         Self { role: Some(role.to_owned()), ..self }
     }
 
+    /// Reads the outbox's columns and their history, so that the statements follow renames. An earlier description is kept while
+    /// the columns are unchanged and have no hold.
+    pub async fn describe_outbox(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+    ) -> Result<(), Failure> {
+        if self.described_outbox.is_some() && self.column_hold().is_none() {
+            let is_unchanged = self.sql("SELECT WHERE $has_described_columns$");
+            if session.has_rows(&self.error_context(), Limits::INHERITED, &is_unchanged).await? {
+                return Ok(());
+            }
+        }
+        self.described_outbox =
+            Box::pin(Catalog::read_table(session, source, &self.outbox)).await?;
+        Ok(())
+    }
+
+    /// Returns why rows must wait, if a migration has removed a configured column of the outbox or made its name ambiguous.
+    pub(super) fn column_hold(&self) -> Option<Failure> {
+        let hold = self.described_outbox.as_ref()?.shape.bindings.hold.as_ref()?;
+        Some(self.obstacle_failure(&hold.message).fix(hold.fix.clone()))
+    }
+
     /// Returns a problem that keeps all rows from being moved, such as a missing privilege or mismatched columns.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
+        if let Some(hold) = self.column_hold() {
+            return Ok(Some(hold));
+        }
         let rows = session
             .query_text_rows(&self.error_context(), Limits::INHERITED, &self.sql("$layout$"))
             .await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let Some(problem) = row.get(0) else { return Ok(None) };
-        let message = format!("cannot move scheduled events from `{}`: {}", self.name, problem);
         // If the query names no fix, advise running `pgoutbox init` (`INIT`) as an administrator.
         let fix = row.get(1).map_or_else(|| format!("`{INIT} --url ADMIN`"), str::to_owned);
-        Ok(Some(Failure::fixable(message).fix(fix)))
+        Ok(Some(self.obstacle_failure(problem).fix(fix)))
     }
 
-    /// Returns the names that the column for `role` can have. There are none if the role is not read from a column.
+    fn obstacle_failure(&self, problem: &str) -> Failure {
+        Failure::fixable(format!("cannot move scheduled events from `{}`: {problem}", self.name))
+    }
+
+    /// Returns the names that the schedule table's column for `role` can have. There are none if the role is not read from a column.
     pub(super) fn candidate_columns(&self, role: Role) -> Vec<&str> {
+        if let Some(outbox) = &self.described_outbox
+            && let RoleSource::Column(index) = outbox.shape.role(role)
+            && let Some(column) = outbox.shape.columns.get(*index)
+        {
+            let mut names = vec![column.name.as_str()];
+            for (former, current) in self.renamed_columns() {
+                if current == column.name && !outbox.has_column(former) {
+                    names.push(former);
+                }
+            }
+            return names;
+        }
         match self.outbox.columns.get(role.name()) {
             Some(ColumnConfig::Name(name)) => vec![name],
             // The role is configured as a constant or as NULL.
@@ -97,6 +152,36 @@ impl ScheduleTable {
             None if role == Role::Id => vec![role.name()],
             None => role.default_columns().into(),
         }
+    }
+
+    /// Returns pairs of a former and the current name of an outbox column. The schedule table may still have the former one.
+    fn renamed_columns(&self) -> BTreeSet<(&str, &str)> {
+        let mut pairs = BTreeSet::new();
+        let Some(outbox) = &self.described_outbox else { return pairs };
+        for column in &outbox.shape.columns {
+            for former in outbox.resolver.history().former_names(&column.name) {
+                pairs.insert((former, column.name.as_str()));
+            }
+        }
+
+        // The setting `former_columns` also relates a dropped column to its replacement.
+        for (new, former) in &self.outbox.former_columns {
+            let current = outbox.resolver.current_name(new);
+            if let Some(former) = former
+                && !outbox.has_column(former)
+                && outbox.has_column(current)
+            {
+                pairs.insert((former.as_str(), current));
+            }
+        }
+        pairs
+    }
+
+    /// Returns the outbox's current name for a configured or default column name.
+    fn current_name<'a>(&'a self, name: &'a str) -> &'a str {
+        let Some(outbox) = &self.described_outbox else { return name };
+        let column = outbox.shape.column_index(name).and_then(|it| outbox.shape.columns.get(it));
+        column.map_or(name, |it| it.name.as_str())
     }
 
     /// Returns the words that introduce the error message of a failed query on this table.
@@ -126,7 +211,13 @@ impl ScheduleTable {
         // A row's creation time is in `created_at`, or in the column by which retention measures the row's age.
         let time_columns = ["created_at"]
             .into_iter()
-            .chain(retention.as_ref().and_then(|it| it.column.as_deref()));
+            .chain(retention.as_ref().and_then(|it| it.column.as_deref()))
+            .map(|name| self.current_name(name));
+        let status_column =
+            self.current_name(mark.as_ref().map_or("processed_at", |it| &it.column));
+        let described_columns = self.described_outbox.iter().flat_map(|it| &it.shape.columns);
+        let (former_names, current_names): (Vec<_>, Vec<_>) =
+            self.renamed_columns().into_iter().unzip();
         // This is the database role, which `$role$` needs as a string literal and `$grantee$` as an identifier.
         let role = |quote: fn(&str) -> String| {
             self.role.as_deref().map_or("current_user".to_owned(), quote)
@@ -148,11 +239,13 @@ impl ScheduleTable {
                         self.outbox.schema, self.outbox.table
                     )),
                 ),
-                ("$mark$", &literal(mark.as_ref().map_or("processed_at", |it| &it.column))),
+                ("$mark$", &literal(status_column)),
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
-                // The ID has at most one candidate column, so `concat` yields its name or an empty string.
-                ("$id$", &literal(&self.candidate_columns(Role::Id).concat())),
+                ("$described_columns$", &text_array(described_columns.map(|it| &it.name))),
+                ("$former_names$", &text_array(former_names)),
+                ("$current_names$", &text_array(current_names)),
+                ("$ids$", &text_array(self.candidate_columns(Role::Id))),
                 // These columns get an index, so that the application can cancel events by their ID or aggregate ID.
                 (
                     "$indexed$",

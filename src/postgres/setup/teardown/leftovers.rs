@@ -115,7 +115,8 @@ impl LeftoverSearch<'_> {
         let stored_status_columns =
             dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
         let status_columns = stored_status_columns.chain(StatusColumn::of(table).ok().flatten());
-        let mut columns: Vec<String> = status_columns.map(|status| status.column).collect();
+        let mut columns: Vec<String> =
+            status_columns.map(|status| status.with_current_name(table).column).collect();
         columns.extend(table.xid_column.clone());
         columns.extend(table.order_column.clone());
 

@@ -90,7 +90,7 @@ impl UnaccountedRow {
     pub fn has_other_id_column(&self, table: &Table) -> bool {
         // `member_oids` are those of the table and of its partitions or children.
         (table.member_oids.contains(&self.table_oid) || self.table == table.name.to_string())
-            && self.id_column != table.id_signature()
+            && !table.has_id_signature(&self.id_column)
     }
 
     /// Whether this row may belong to `table`, allowing for a rename or a restore since it was found.

@@ -175,9 +175,10 @@ impl State {
         let entry = self.entry(oid)?;
         let stored = entry.horizon.as_ref()?;
         let expects_receipts = self.registry.receipts.is_some();
-        // The rebuilt value has the current columns and filter, so it is equal only if they are unchanged.
         let is_valid = expects_receipts
-            && entry.bind_receipt_horizon(stored.horizon, table).as_ref() == Some(stored);
+            && entry.mark.is_none()
+            && entry.filter == stored.filter
+            && table.has_receipt_signature(&stored.columns);
         is_valid.then_some(stored.horizon)
     }
 

@@ -11,7 +11,7 @@
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::{Critical, Info, Warning};
 use crate::postgres::jobs::schedule::ScheduleStatus;
-use crate::postgres::monitor::{SlotReport, SlotStatistics};
+use crate::postgres::monitor::{ColumnReport, SlotReport, SlotStatistics};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};
@@ -50,6 +50,7 @@ pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
 
     let mut problems: Vec<Problem> = relay_problems.into_iter().chain(sinks).flatten().collect();
     problems.extend(database_problems(sample));
+    problems.extend(column_problems(&sample.columns));
     problems.extend(sample.schedules.iter().flat_map(schedule_problems).flatten());
     problems
 }
@@ -336,6 +337,25 @@ pub(super) fn retention_problem(status: &StatusSnapshot) -> Option<Problem> {
     );
     (status.overdue_rows > 0)
         .then(|| problem.with_fix(format!("`{CLEAN}` names the cause and the fix")))
+}
+
+/// Reports the configured columns that a migration has removed or renamed.
+fn column_problems(columns: &ColumnReport) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (kind, found, effect) in [
+        (
+            Kind::MissingColumn,
+            &columns.holds,
+            "new events of this table wait until an operator acts",
+        ),
+        (Kind::RenamedColumn, &columns.outdated_names, "delivery is unaffected"),
+    ] {
+        for (table, advice) in found {
+            let problem = Problem::from_advice(kind, Warning, advice.clone(), effect);
+            problems.push(Problem { subject: Some(table.clone()), ..problem });
+        }
+    }
+    problems
 }
 
 /// Returns the two possible problems of a schedule table: a failure, and overdue events.

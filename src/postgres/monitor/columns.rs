@@ -1,0 +1,97 @@
+//! Finds the configured columns that a migration has renamed or removed, which `status` lists among its problems.
+//!
+//! Describing thousands of tables is expensive. While there is nothing to report, the monitor therefore waits until the relay stores
+//! a changed column history.
+
+use std::ptr;
+use std::sync::Arc;
+
+use crate::config::{PostgresConfig, TableConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Catalog, ColumnHistory, Table};
+use crate::primitives::advice::Advice;
+use crate::primitives::failure::Failure;
+
+/// The differences between the configuration and the tables' columns. Each comes with the name of its table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ColumnReport {
+    /// The columns that are gone or ambiguous, so that their table's events wait.
+    pub holds: Vec<(String, Advice)>,
+    /// The configured names whose columns the relay follows under another name.
+    pub outdated_names: Vec<(String, Advice)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ColumnMonitor {
+    pub(super) report: ColumnReport,
+    /// The histories that were stored when `report` was built.
+    histories: Vec<Arc<ColumnHistory>>,
+    /// The descriptions behind `report`, unless that is empty. They reveal a repair even if a halted relay stores nothing.
+    catalog: Option<Catalog>,
+}
+
+impl ColumnMonitor {
+    /// Updates the report if it may have changed.
+    pub(super) async fn sample(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+        state: &State,
+    ) -> Result<(), Failure> {
+        let histories: Vec<_> =
+            state.registry.tables.values().map(|entry| Arc::clone(&entry.columns)).collect();
+        let is_stale = match &self.catalog {
+            Some(catalog) => catalog.is_stale(session, source).await?,
+            None => false,
+        };
+        if !is_stale && histories == self.histories {
+            return Ok(());
+        }
+
+        let catalog = Catalog::read(session, source, /* known */ Vec::new()).await?;
+        self.report = ColumnReport {
+            holds: once_per_pattern(&catalog, source, hold_of),
+            outdated_names: once_per_pattern(&catalog, source, outdated_names_of),
+        };
+        self.histories = histories;
+        self.catalog = (self.report != ColumnReport::default()).then_some(catalog);
+        Ok(())
+    }
+}
+
+/// Collects the problems of all tables. A migration changes every tenant's table, so the first affected one stands for its pattern.
+fn once_per_pattern(
+    catalog: &Catalog,
+    source: &PostgresConfig,
+    problems_of: fn(&Table) -> Vec<Failure>,
+) -> Vec<(String, Advice)> {
+    let mut problems = Vec::new();
+    let mut reported_entries: Vec<&TableConfig> = Vec::new();
+    for table in catalog.tables.values() {
+        let Some(entry) = source.table_config(&table.name.schema, &table.name.table) else {
+            continue;
+        };
+        if reported_entries.iter().any(|reported| ptr::eq(*reported, entry)) {
+            continue;
+        }
+        for problem in problems_of(table) {
+            let fix = problem.known_fix().unwrap_or_default().to_owned();
+            problems.push((table.name.to_string(), Advice { cause: problem.to_string(), fix }));
+            reported_entries.push(entry);
+        }
+    }
+    problems
+}
+
+fn hold_of(table: &Table) -> Vec<Failure> {
+    match &table.shape.bindings.hold {
+        Some(hold) => vec![hold.to_failure()],
+        None => Vec::new(),
+    }
+}
+
+/// Returns nothing during a hold, because these warnings say that the events are unaffected.
+fn outdated_names_of(table: &Table) -> Vec<Failure> {
+    if table.shape.bindings.hold.is_some() { Vec::new() } else { table.resolver.outdated_names() }
+}

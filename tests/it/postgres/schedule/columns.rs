@@ -1,0 +1,110 @@
+//! Tests that scheduled events follow a migration of the outbox's columns, and what `status` says about that migration.
+
+use serde_json::{Value, json};
+
+use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
+use crate::support::{Relay, Server};
+
+on_postgres!(
+    scheduled_rows_follow_renamed_columns,
+    scheduled_rows_wait_for_the_fix_of_a_replaced_column,
+    a_reused_column_name_does_not_receive_scheduled_values
+);
+
+/// The creation time and the status have no default, so a move fails unless the relay recognizes both columns.
+const OUTBOX_WITH_STATUS: &str = "CREATE TABLE outbox (
+    id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+    created_at timestamptz NOT NULL, status text NOT NULL, seq bigserial)";
+
+async fn scheduled_rows_follow_renamed_columns(server: Server) {
+    let mut fixture = Fixture::with_setup_sql(server, OUTBOX_WITH_STATUS, |settings| {
+        let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
+        settings.with("source.postgres.mode", "table").with("source.postgres.tables.0.mark", mark)
+    })
+    .await;
+    fixture.add_events("before,old_config,new_config", "1 day").await;
+    let id = fixture
+        .query_value(&format!("SELECT id FROM {SCHEDULE_TABLE} WHERE event_type = 'old_config'"))
+        .await;
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    make_due(&fixture, "before").await;
+    fixture.run_command("wait", &[]).unwrap();
+
+    // Only the outbox gets the new names.
+    for rename in
+        ["id TO event_id", "aggregate_id TO job", "created_at TO added", "status TO state"]
+    {
+        fixture.run_sql(&format!("ALTER TABLE outbox RENAME {rename}")).await;
+    }
+    assert!(!fixture.init().unwrap().contains("cannot move"));
+    assert!(fixture.run_command("trace", &[&id]).unwrap().contains("scheduled"));
+    make_due(&fixture, "old_config").await;
+    relay.wait_for_log(&[&id, r#""aggregate_id":"k""#]).await;
+
+    let warning = wait_for_problem(&mut relay, "renamed_column").await;
+    assert_eq!(warning["severity"], "warning");
+    assert_eq!(warning["alerts"], json!([]));
+
+    // The configuration gets all new names, and the schedule table one of them.
+    fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} RENAME aggregate_id TO job")).await;
+    fixture.settings = fixture
+        .settings
+        .with("source.postgres.tables.0.columns", json!({"id": "event_id", "aggregate_id": "job"}))
+        .with("source.postgres.tables.0.mark.column", "state");
+    relay.reload(&fixture.settings);
+    relay.wait_status("no warning", |status| problem(status, "renamed_column").is_none()).await;
+    make_due(&fixture, "new_config").await;
+    relay.wait_for_log(&["new_config", r#""aggregate_id":"k""#]).await;
+}
+
+async fn scheduled_rows_wait_for_the_fix_of_a_replaced_column(server: Server) {
+    for mode in ["wal", "table"] {
+        let fixture =
+            Fixture::with_settings(server, |it| it.with("source.postgres.mode", mode)).await;
+        fixture.run_sql("ALTER TABLE outbox DROP event_type, ADD kind text").await;
+        fixture.add_events("first,second", "0").await;
+
+        let mut relay = Relay::start(&fixture.settings);
+        let hold = wait_for_problem(&mut relay, "missing_column").await;
+        assert!(hold["fix"].to_string().contains("`former_columns: {kind: event_type}`"), "{hold}");
+        assert_eq!(wait_for_problem(&mut relay, "schedule_failed").await["fix"], hold["fix"]);
+        assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
+
+        let setting = "source.postgres.tables.0.former_columns";
+        relay.reload(&fixture.settings.clone().with(setting, json!({"kind": "event_type"})));
+        assert_eq!(wait_for_event_types(&mut relay, 2).await, ["first", "second"]);
+    }
+}
+
+async fn a_reused_column_name_does_not_receive_scheduled_values(server: Server) {
+    let fixture = Fixture::initialized(server).await;
+    fixture.add_events("a", "0").await;
+    fixture
+        .run_sql(
+            "ALTER TABLE outbox RENAME event_type TO kind; ALTER TABLE outbox ADD event_type text",
+        )
+        .await;
+    let columns = json!({"event_type": "kind"});
+    let settings = fixture.settings.clone().with("source.postgres.tables.0.columns", columns);
+
+    let mut relay = Relay::start(&settings);
+    let obstacle = wait_for_problem(&mut relay, "schedule_failed").await;
+    let first_statement = obstacle["fix"].as_str().unwrap().split('`').nth(1).unwrap();
+    fixture.run_sql(first_statement).await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["a"]);
+}
+
+async fn make_due(fixture: &Fixture, event_type: &str) {
+    let sql =
+        format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() WHERE event_type = '{event_type}'");
+    fixture.run_sql(&sql).await;
+}
+
+async fn wait_for_problem(relay: &mut Relay, kind: &str) -> Value {
+    let status = relay.wait_status(kind, |status| problem(status, kind).is_some()).await;
+    problem(&status, kind).unwrap().clone()
+}
+
+fn problem<'a>(status: &'a Value, kind: &str) -> Option<&'a Value> {
+    status["problems"].as_array()?.iter().find(|problem| problem["kind"] == kind)
+}
