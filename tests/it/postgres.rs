@@ -7,6 +7,7 @@ pub(crate) mod large_transactions;
 pub(crate) mod polling;
 pub(crate) mod backfill;
 pub(crate) mod server_changes;
+mod column_changes;
 pub(crate) mod parked_table;
 pub(crate) mod state_format;
 pub(crate) mod progress;

@@ -33,6 +33,7 @@ macro_rules! scenarios {
 }
 
 mod backfill;
+mod column_changes;
 mod receipts;
 mod schedule;
 mod takeover;
