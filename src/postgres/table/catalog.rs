@@ -342,7 +342,10 @@ impl Catalog {
         for table in tables {
             match table.check_shape() {
                 Ok(()) => readable.push(table),
-                Err(failure) if table.is_named => return Err(failure),
+                // A table that a migration has put on hold does have events, so it must not be left out.
+                Err(failure) if table.is_named || table.shape.bindings.hold.is_some() => {
+                    return Err(failure);
+                }
                 Err(failure) => {
                     tracing::warn!(table = %table.name, %failure, "cannot read a table that matches a pattern");
                 }

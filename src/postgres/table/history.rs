@@ -20,8 +20,8 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,8 @@ pub struct ColumnHistory {
     /// The dropped columns, each with the server's next transaction ID when the drop was observed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     dropped: BTreeMap<i16, u64>,
+    /// The highest number when the history began. A row that lacks such a column is older than the history.
+    last_original_number: Option<i16>,
     /// The highest number that was recorded when the latest drop was observed. A later column may be a replacement.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_number_before_drop: Option<i16>,
@@ -52,8 +54,10 @@ pub struct ColumnHistory {
     /// The same for the names that only earlier configurations had.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_uses: BTreeMap<String, i16>,
-    /// The columns that came into use in place of a dropped one, each with that column's value in `dropped`. In an older row,
-    /// their NULL may stand for a value that the drop has destroyed.
+    /// The columns on which events have ever depended, as opposed to a status column, for example.
+    event_columns: BTreeSet<i16>,
+    /// The columns that came into use in place of another, each with the server's next transaction ID at that time. In an older row,
+    /// their NULL may stand for a value that the migration has not copied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     successors: BTreeMap<i16, u64>,
     /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
@@ -138,6 +142,7 @@ impl ColumnHistory {
     ) -> Self {
         let mut next =
             Self { uses: BTreeMap::new(), former_columns: former_columns.clone(), ..self.clone() };
+        next.last_original_number.get_or_insert(current.last_number);
         next.record_columns(current);
 
         for UsedName { name, purpose, .. } in used {
@@ -151,25 +156,55 @@ impl ColumnHistory {
             };
             if let Some(number) = number {
                 next.uses.insert(name.clone(), number);
+                if purpose.affects_events() {
+                    next.event_columns.insert(number);
+                }
             }
         }
         next.former_uses.extend(self.uses.clone());
         next.former_uses.retain(|name, _| !next.uses.contains_key(name));
 
-        let newly_used =
-            next.uses.values().filter(|number| !self.uses.values().any(|it| it == *number));
-        for number in newly_used {
-            // Only a column that was added after the dropped one can have replaced it.
-            let older_columns = self.uses.values().filter(|older| *older < number);
-            if let Some(dropped_at) =
-                older_columns.filter_map(|older| next.dropped.get(older)).max()
+        next.record_successors(self, current);
+        next
+    }
+
+    /// Records the columns that have taken over from another since the `previous` observation.
+    fn record_successors(&mut self, previous: &Self, current: &CurrentColumns) {
+        for (name, number) in &self.uses {
+            let declared =
+                self.former_columns.get(name).and_then(|former| self.uses.get(former.as_ref()?));
+            let mut replaced = Vec::from_iter(declared);
+            // A column that has just come into use may replace any older column that was needed until now, unless NULL replaces that.
+            if !previous.uses.values().any(|it| it == number) {
+                let needed = previous
+                    .uses
+                    .iter()
+                    .filter(|(name, _)| !advice::accepts_null(&previous.former_columns, name));
+                replaced.extend(
+                    needed
+                        .map(|(_, older)| older)
+                        .filter(|older| *older < number && previous.event_columns.contains(older)),
+                );
+            }
+            let dropped_at =
+                replaced.into_iter().filter_map(|it| self.dropped.get(it)).max().copied();
+
+            // A migration can also rename the old column aside, and add an empty one under its name.
+            let is_new_under_used_name =
+                previous.uses.contains_key(name) && !previous.names.contains_key(number);
+            if let Some(replaced_at) =
+                dropped_at.or(is_new_under_used_name.then_some(current.next_xid))
             {
-                next.successors.insert(*number, *dropped_at);
+                self.successors.insert(*number, replaced_at);
             }
         }
-        next.successors
-            .retain(|_, dropped_at| current.next_xid < *dropped_at + MAX_COMPARABLE_XID_AGE);
-        next
+        self.successors
+            .retain(|_, replaced_at| current.next_xid < *replaced_at + MAX_COMPARABLE_XID_AGE);
+    }
+
+    /// Whether the column was added after the history began.
+    fn was_added(&self, number: i16) -> bool {
+        self.last_original_number.is_some_and(|last| number > last)
     }
 
     /// Returns the column that `name` has meant so far. A name that has left the configuration no longer means a dropped column.
@@ -242,7 +277,9 @@ impl ColumnHistory {
         Self {
             names: self.names.iter().map(|(old, names)| (renumber(old), names.clone())).collect(),
             dropped: BTreeMap::new(),
+            last_original_number: None,
             last_number_before_drop: None,
+            event_columns: self.event_columns.iter().map(renumber).collect(),
             uses: renumber_uses(&self.uses),
             former_uses: renumber_uses(&self.former_uses),
             // The copied rows have new transaction IDs, so any of them may precede the drop.

@@ -62,7 +62,9 @@ pub(super) fn hold(
         _ if *purpose == Purpose::Required => format!(
             "name the new and the old column of this value with `former_columns: {{NEW: OLD}}` for `{table}`, and reload the relay"
         ),
-        _ => format!("to send NULL in its place, {apply}"),
+        _ => format!(
+            "to send NULL in its place, {apply}; if one column replaces another, use the entry `NEW: OLD` with their names instead"
+        ),
     };
     Some(ColumnHold { message, fix })
 }
@@ -114,7 +116,7 @@ pub(super) fn lost_values(config: &TableConfig, name: &str, all_affected: &[&str
     }
     let table = TableName::from(config);
     Failure::fixable(format!(
-        "older rows of table `{table}` have NULL in `{name}`, which replaces a dropped column"
+        "older rows of table `{table}` have NULL in `{name}`, which replaces an earlier column"
     ))
     .fix(format!(
         "fill in `{name}` in those rows; or to send them with NULL, {}",
@@ -142,7 +144,7 @@ fn apply_setting(config: &TableConfig, former_columns: &FormerColumns) -> String
     };
     let entries: Vec<String> = former_columns.iter().map(entry).collect();
     format!(
-        "set `former_columns: {{{}}}` for `{}` and reload the relay",
+        "set `former_columns: {{{}}}` in the `tables` entry for `{}` and reload the relay",
         entries.join(", "),
         TableName::from(config)
     )

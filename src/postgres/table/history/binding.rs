@@ -21,6 +21,8 @@ pub struct ColumnResolver {
     config: TableConfig,
     current: CurrentColumns,
     used: Vec<UsedName>,
+    /// Whether a route has `expand_payload`, which puts the configured name of the payload column into its messages.
+    expands_payload: bool,
     /// The history, including the observation of `current`.
     history: Arc<ColumnHistory>,
 }
@@ -59,7 +61,9 @@ impl ColumnResolver {
             source.sharding.has_multiple_shards().then(|| source.sharding.hash_column(&config));
         let used = used_names(&config, &source.routes, shard_column, previous, &current);
         let history = Arc::new(previous.observe(&current, &used, &config.former_columns));
-        Self { config, current, used, history }
+        let expands_payload =
+            source.routes.iter().any(|route| route.message.converters.expand_payload.is_some());
+        Self { config, current, used, expands_payload, history }
     }
 
     pub fn history(&self) -> &Arc<ColumnHistory> {
@@ -137,7 +141,8 @@ impl ColumnResolver {
             // No setting can name a detected column, and `former_columns` has old names on purpose.
             let needs_no_update = used.purpose == Purpose::Alternative
                 || (used.purpose == Purpose::Auxiliary && DETECTED_COLUMNS.contains(&name));
-            if new_name != name && !is_still_default && !needs_no_update {
+            let would_change_messages = self.expands_payload && used.role == Some(Role::Payload);
+            if new_name != name && !is_still_default && !needs_no_update && !would_change_messages {
                 warnings.push(advice::outdated_name(&self.config, used, new_name));
             }
         }
@@ -212,23 +217,38 @@ impl ColumnResolver {
             }
         }
 
-        // `former_columns` applies in both directions, so that it works before and after the configuration gets the new name.
-        let predecessors = || advice::chain(former_columns, name).skip(1);
+        let mut predecessors = advice::chain(former_columns, name).skip(1);
+        predecessors
+            .find_map(|it| row.index_of_name(it))
+            .or_else(|| self.related_names(name).find_map(|it| self.follow(row, it)))
+            .or_else(|| self.find_by_default_name(row, used))
+    }
+
+    /// Returns `name`, its predecessors in `former_columns`, and its successors there. The setting applies in both directions, so that
+    /// it works before and after the configuration gets the new name.
+    fn related_names<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let former_columns = &self.config.former_columns;
         let successors = former_columns
             .keys()
             .map(String::as_str)
-            .filter(|it| advice::chain(former_columns, it).any(|old| old == name));
-        // A role falls back to its default names, unless it is mapped and such a column has never been used.
-        let is_mapped = used.role.is_some_and(|role| self.config.columns.contains_key(role.name()));
-        let default_names = used.role.into_iter().flat_map(Role::default_columns);
-        let mut default_names =
-            default_names.filter(|it| !is_mapped || self.history.former_uses.contains_key(*it));
+            .filter(move |it| advice::chain(former_columns, it).any(|old| old == name));
+        advice::chain(former_columns, name).chain(successors)
+    }
 
-        let mut related = [name].into_iter().chain(predecessors()).chain(successors);
-        predecessors()
-            .find_map(|it| row.index_of_name(it))
-            .or_else(|| related.find_map(|it| self.follow(row, it)))
-            .or_else(|| default_names.find_map(|it| self.follow(row, it)))
+    /// Finds a role under one of its default names, in a row that is older than the role's present column. That name must have been
+    /// in use before, unless the row is so old that the history cannot tell.
+    fn find_by_default_name(&self, row: &NumberedRow<'_>, used: &UsedName) -> Option<usize> {
+        let number = *self.history.uses.get(&used.name)?;
+        let predates_column =
+            self.current.contains(number) && row.possible_names(number).next().is_none();
+        if !predates_column {
+            return None;
+        }
+        let precedes_history = !self.history.was_added(number);
+        let default_names = used.role?.default_columns().into_iter();
+        default_names
+            .filter(|it| precedes_history || self.history.former_uses.contains_key(*it))
+            .find_map(|it| self.follow(row, it))
     }
 
     /// Returns the index of the row's column for `name`, according to the history alone.
@@ -250,12 +270,7 @@ impl ColumnResolver {
         row: &NumberedRow<'a>,
         bound: &[Option<Binding>],
     ) -> Vec<(&'a UsedName, ColumnProblem<'a>)> {
-        // These are the row's columns that were used, have been dropped, and supply no configured name.
-        let mut orphans = row.names.iter().enumerate().filter_map(|(index, name)| {
-            let was_dropped = !self.current.contains(self.history.ever_used_column(name)?);
-            (was_dropped && !bound.contains(&Some(Binding::Column(index)))).then_some(*name)
-        });
-        let mut proposed_successors = Vec::new();
+        let mut proposed = Vec::new();
 
         // The names are visited in the order of their columns, so that several replaced columns are paired up in order.
         let mut in_event: Vec<_> =
@@ -265,34 +280,67 @@ impl ColumnResolver {
         let mut problems = Vec::new();
         for (used, binding) in in_event {
             // A name that has never had a column is an optional header or a typo, which routing handles.
-            let Some(&number) = self.history.uses.get(&used.name) else { continue };
+            let mut related = self.related_names(&used.name);
+            let Some(&number) = related.find_map(|it| self.history.uses.get(it)) else { continue };
+            let is_essential = used.purpose >= Purpose::OrderingKey;
             if let Some(other_name) = self.competing_name(row, &used.name, number) {
                 problems.push((used, ColumnProblem::Ambiguous { other_name }));
             } else if binding.is_some() {
                 continue;
             } else if self.current.contains(number) {
-                let predecessor = row.possible_names(number).next().or_else(|| orphans.next());
-                if predecessor.is_some() || used.purpose >= Purpose::OrderingKey {
+                let mut candidates = row.possible_names(number).chain(self.possible_predecessors(
+                    row,
+                    bound,
+                    is_essential,
+                ));
+                let predecessor = candidates.find(|it| !proposed.contains(it));
+                proposed.extend(predecessor);
+                if predecessor.is_some() || is_essential {
                     problems.push((used, ColumnProblem::NotInRow { predecessor }));
                 }
             } else {
                 let successor =
-                    self.possible_successors().find(|it| !proposed_successors.contains(it));
-                proposed_successors.extend(successor);
+                    self.possible_successors(is_essential).find(|it| !proposed.contains(it));
+                proposed.extend(successor);
                 problems.push((used, ColumnProblem::Dropped { successor }));
             }
         }
         problems
     }
 
-    /// Returns the columns that may have replaced a dropped one: those that were added along with the drop or later, and have never been used.
-    fn possible_successors(&self) -> impl Iterator<Item = &str> {
-        let added = self.current.by_number.iter().filter(|(number, _)| {
-            self.history.last_number_before_drop.is_some_and(|last| **number > last)
+    /// Returns the row's columns that events used to depend on, that now supply no configured name, and that have been dropped. For
+    /// an essential value, such as the key, the columns that still exist qualify too, because NULL is rarely the right answer.
+    fn possible_predecessors<'a>(
+        &self,
+        row: &NumberedRow<'a>,
+        bound: &[Option<Binding>],
+        is_essential: bool,
+    ) -> Vec<&'a str> {
+        let qualifies = |number: &i16| {
+            self.history.event_columns.contains(number)
+                && (is_essential || !self.current.contains(*number))
+        };
+        let columns = row.names.iter().zip(&row.candidates).enumerate();
+        let unbound = columns.filter(|(index, _)| !bound.contains(&Some(Binding::Column(*index))));
+        unbound
+            .filter(|(_, (_, numbers))| numbers.iter().any(qualifies))
+            .map(|(_, (name, _))| *name)
+            .collect()
+    }
+
+    /// Returns the unused columns that may have replaced a dropped one: those that were added along with the drop or later. For an
+    /// essential value, those that were added before it follow, newest first.
+    fn possible_successors(&self, is_essential: bool) -> impl Iterator<Item = &str> {
+        let numbers = || self.current.by_number.keys().copied();
+        let added_with_drop = numbers().filter(|number| {
+            self.history.last_number_before_drop.is_some_and(|last| *number > last)
         });
-        added
-            .map(|(_, column)| column.name.as_str())
-            .filter(|name| self.history.ever_used_column(name).is_none())
+        let added_earlier =
+            numbers().rev().filter(move |number| is_essential && self.history.was_added(*number));
+        let unused = added_with_drop
+            .chain(added_earlier)
+            .filter(|number| !self.history.uses.values().any(|it| it == number));
+        unused.filter_map(|number| self.current.name_of(number))
     }
 
     /// If `name` could mean either its column `number` or another one, returns the other name of that column.

@@ -9,6 +9,12 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
+/// A condition on a state row: its relay has recorded this server, and the present OID of `pgoutbox.relay` in `home`.
+const IS_AT_HOME_SQL: &str = "\
+EXISTS (SELECT FROM pgoutbox.relay AS head, pg_control_system() AS server
+        WHERE head.slot || '/state' = relay.slot AND head.system_identifier = server.system_identifier::text
+          AND to_jsonb(head) ->> 'home' = head.tableoid::text)";
+
 /// The stored histories that may belong to some tables.
 #[derive(Default)]
 pub(in crate::postgres::table) struct StoredHistories(Vec<StoredHistory>);
@@ -32,11 +38,13 @@ impl StoredHistories {
         let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref()) else {
             return Ok(Self::default());
         };
-        // The row `<slot>/state` has the table entries in its column `resend`, and its writer's transaction ID in `epoch`.
+        // The row `<slot>/state` has the table entries in its column `resend`, and its writer's transaction ID in `epoch`. That differs
+        // from `xmin` after a restore, but also after a rewrite in place, as by pg_repack.
         // A shard that `reshard` has yet to create has no such row, and continues the history of its set.
         let sql = format!(
             "SELECT entry.key::bigint AS oid, entry.value -> 'name' AS name, entry.value -> 'columns' AS history, is_original
-             FROM (SELECT resend -> 'tables' AS entries, xmin::text::bigint = epoch & 4294967295 AS is_original FROM pgoutbox.relay
+             FROM (SELECT resend -> 'tables' AS entries, xmin::text::bigint = epoch & 4294967295 OR {IS_AT_HOME_SQL} AS is_original
+                   FROM pgoutbox.relay
                    WHERE slot IN ({own}, {set} || '/state') OR slot LIKE '%/state' AND resend -> 'shard' ->> 'set' = {set}
                    ORDER BY slot <> {own} LIMIT 1) AS state,
                   jsonb_each(CASE jsonb_typeof(entries) WHEN 'object' THEN entries END) AS entry

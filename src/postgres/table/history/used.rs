@@ -1,7 +1,7 @@
 //! Lists the column names that the configuration refers to for one table, explicitly or by default.
 
 use super::{ColumnHistory, CurrentColumns};
-use crate::config::{ColumnConfig, RouteConfig, TableConfig};
+use crate::config::{ColumnConfig, RouteConfig, TableConfig, TemplateText};
 use crate::outbox::Role;
 
 /// The columns that the relay detects by name: the creation time and the default status column.
@@ -72,12 +72,16 @@ pub(super) fn used_names(
     }
 
     let table = format!("{}.{}", config.schema, config.table);
-    let in_routes = routes
-        .iter()
-        .filter(|route| route.matches_table(&table))
-        .flat_map(RouteConfig::required_columns);
-    let references = in_routes
-        .map(|(reference, ..)| (reference, Purpose::Content))
+    let routes = routes.iter().filter(|route| route.matches_table(&table));
+    let required =
+        routes.clone().flat_map(RouteConfig::required_columns).map(|(reference, ..)| reference);
+    // A table need not have these columns, but if it does, its events must not lose them.
+    let optional = routes
+        .flat_map(|route| route.trace_context.iter().chain(&route.headers_from))
+        .flat_map(TemplateText::column_names);
+    let references = required
+        .chain(optional)
+        .map(|reference| (reference, Purpose::Content))
         .chain(config.order_by.iter().map(|reference| (reference.as_str(), Purpose::OrderingKey)))
         .chain(shard_column.map(|reference| (reference, Purpose::Auxiliary)));
     for (reference, purpose) in references {
@@ -98,15 +102,13 @@ pub(super) fn used_names(
     used
 }
 
-/// Chooses among a role's default names. One whose column exists, even under another name, wins over one whose column was dropped.
+/// Returns the first of a role's default names that has, or until now had, a column. Dropping `event_type` must not give its role to an
+/// unrelated column `type`.
 fn default_name(role: Role, history: &ColumnHistory, current: &CurrentColumns) -> &'static str {
-    let has_column = |name: &&str| {
-        current.number_of(name).is_some()
-            || history.previous_column(name, current).is_some_and(|it| current.contains(it))
+    let is_known = |name: &&str| {
+        current.number_of(name).is_some() || history.previous_column(name, current).is_some()
     };
-    let was_used = |name: &&str| history.uses.contains_key(*name);
-    let names = || role.default_columns().into_iter();
-    names().find(has_column).or_else(|| names().find(was_used)).unwrap_or(role.name())
+    role.default_columns().into_iter().find(is_known).unwrap_or(role.name())
 }
 
 /// Returns the column in a reference such as `tenant`, `"id"` or `metadata.region`, or `None` if it refers to a role.
