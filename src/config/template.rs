@@ -167,7 +167,7 @@ impl TemplateText {
     }
 
     /// Returns the names of the roles and columns that the placeholders refer to.
-    pub(super) fn column_names(&self) -> impl Iterator<Item = &str> {
+    pub fn column_names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
             TemplatePart::Placeholder(name, _) if !name.starts_with('@') => Some(name.as_str()),
             _ => None,

@@ -20,8 +20,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -41,21 +40,18 @@ pub struct ColumnHistory {
     /// The names that each column has had, with the latest one last. A negative number stands for a column that existed only in
     /// the table which this one has replaced.
     names: BTreeMap<i16, Vec<String>>,
-    /// The dropped columns, each with the server's next transaction ID when the drop was observed.
+    /// The dropped columns.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    dropped: BTreeMap<i16, u64>,
+    dropped: BTreeMap<i16, ObservedDrop>,
     /// The highest number when the history began. A row that lacks such a column is older than the history.
     last_original_number: Option<i16>,
-    /// The highest number that was recorded when the latest drop was observed. A later column may be a replacement.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_number_before_drop: Option<i16>,
     /// The column that each name in the configuration means.
     uses: BTreeMap<String, i16>,
     /// The same for the names that only earlier configurations had.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_uses: BTreeMap<String, i16>,
-    /// The columns on which events have ever depended, as opposed to a status column, for example.
-    event_columns: BTreeSet<i16>,
+    /// The latest type OID of each column on which events have ever depended, as opposed to a status column, for example.
+    event_columns: BTreeMap<i16, u32>,
     /// The columns that came into use in place of another, each with the server's next transaction ID at that time. In an older row,
     /// their NULL may stand for a value that the migration has not copied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -64,6 +60,15 @@ pub struct ColumnHistory {
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
+}
+
+/// When the relay first found a column dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct ObservedDrop {
+    /// The server's next transaction ID. Every row that had the column is older.
+    next_xid: u64,
+    /// The highest number that had been recorded before. A later column may be the replacement.
+    last_number: i16,
 }
 
 /// A table's columns as the catalog has them now.
@@ -120,10 +125,10 @@ impl ColumnHistory {
     /// Records the current names of the columns, and which columns are gone.
     fn record_columns(&mut self, current: &CurrentColumns) {
         for number in self.names.keys().filter(|number| !current.contains(**number)) {
-            if let Entry::Vacant(newly_dropped) = self.dropped.entry(*number) {
-                newly_dropped.insert(current.next_xid);
-                self.last_number_before_drop = self.names.keys().max().copied();
-            }
+            let last_number = self.names.keys().max().copied().unwrap_or_default();
+            self.dropped
+                .entry(*number)
+                .or_insert(ObservedDrop { next_xid: current.next_xid, last_number });
         }
         for (number, column) in &current.by_number {
             let names = self.names.entry(*number).or_default();
@@ -157,7 +162,8 @@ impl ColumnHistory {
             if let Some(number) = number {
                 next.uses.insert(name.clone(), number);
                 if purpose.affects_events() {
-                    next.event_columns.insert(number);
+                    next.event_columns
+                        .extend(current.type_of(number).map(|type_oid| (number, type_oid)));
                 }
             }
         }
@@ -181,13 +187,16 @@ impl ColumnHistory {
                     .iter()
                     .filter(|(name, _)| !advice::accepts_null(&previous.former_columns, name));
                 replaced.extend(
-                    needed
-                        .map(|(_, older)| older)
-                        .filter(|older| *older < number && previous.event_columns.contains(older)),
+                    needed.map(|(_, older)| older).filter(|older| {
+                        *older < number && previous.event_columns.contains_key(older)
+                    }),
                 );
             }
-            let dropped_at =
-                replaced.into_iter().filter_map(|it| self.dropped.get(it)).max().copied();
+            let dropped_at = replaced
+                .into_iter()
+                .filter_map(|it| self.dropped.get(it))
+                .map(|it| it.next_xid)
+                .max();
 
             // A migration can also rename the old column aside, and add an empty one under its name.
             let is_new_under_used_name =
@@ -278,8 +287,12 @@ impl ColumnHistory {
             names: self.names.iter().map(|(old, names)| (renumber(old), names.clone())).collect(),
             dropped: BTreeMap::new(),
             last_original_number: None,
-            last_number_before_drop: None,
-            event_columns: self.event_columns.iter().map(renumber).collect(),
+
+            event_columns: self
+                .event_columns
+                .iter()
+                .map(|(old, type_oid)| (renumber(old), *type_oid))
+                .collect(),
             uses: renumber_uses(&self.uses),
             former_uses: renumber_uses(&self.former_uses),
             // The copied rows have new transaction IDs, so any of them may precede the drop.

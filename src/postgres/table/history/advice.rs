@@ -54,7 +54,7 @@ pub(super) fn hold(
             format!("if `{name}` replaces `{old}`, {apply}{or_null}")
         }
         ColumnProblem::Ambiguous { other_name } => format!(
-            "if the application still writes this value to `{name}`, {apply}; if it now writes it to `{other_name}`, \
+            "if this value is in `{name}`, also in the older rows, {apply}; if it is now in `{other_name}`, \
              use that name in the configuration, with the entry `{}: {}` in `former_columns`",
             yaml_name(other_name),
             yaml_name(name)

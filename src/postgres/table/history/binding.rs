@@ -221,6 +221,7 @@ impl ColumnResolver {
         predecessors
             .find_map(|it| row.index_of_name(it))
             .or_else(|| self.related_names(name).find_map(|it| self.follow(row, it)))
+            .or_else(|| self.find_among_related_columns(row, name))
             .or_else(|| self.find_by_default_name(row, used))
     }
 
@@ -233,6 +234,15 @@ impl ColumnResolver {
             .map(String::as_str)
             .filter(move |it| advice::chain(former_columns, it).any(|old| old == name));
         advice::chain(former_columns, name).chain(successors)
+    }
+
+    /// Finds a column whose number is uncertain, but that is either the column for `name` or a predecessor or successor of it.
+    fn find_among_related_columns(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
+        let related: Vec<i16> =
+            self.related_names(name).filter_map(|it| self.history.ever_used_column(it)).collect();
+        row.candidates.iter().position(|numbers| {
+            !numbers.is_empty() && numbers.iter().all(|it| related.contains(it))
+        })
     }
 
     /// Finds a role under one of its default names, in a row that is older than the role's present column. That name must have been
@@ -287,11 +297,16 @@ impl ColumnResolver {
                 problems.push((used, ColumnProblem::Ambiguous { other_name }));
             } else if binding.is_some() {
                 continue;
-            } else if self.current.contains(number) {
+            } else if self.find(&self.current_row(), used).is_some() {
+                // The table has a column for this name, but this row does not.
+                let is_replaced = !self.current.contains(number)
+                    || self.config.former_columns.contains_key(&used.name);
                 let mut candidates = row.possible_names(number).chain(self.possible_predecessors(
                     row,
                     bound,
+                    number,
                     is_essential,
+                    is_replaced,
                 ));
                 let predecessor = candidates.find(|it| !proposed.contains(it));
                 proposed.extend(predecessor);
@@ -299,8 +314,9 @@ impl ColumnResolver {
                     problems.push((used, ColumnProblem::NotInRow { predecessor }));
                 }
             } else {
-                let successor =
-                    self.possible_successors(is_essential).find(|it| !proposed.contains(it));
+                let successor = self
+                    .possible_successors(number, is_essential)
+                    .find(|it| !proposed.contains(it));
                 proposed.extend(successor);
                 problems.push((used, ColumnProblem::Dropped { successor }));
             }
@@ -308,39 +324,56 @@ impl ColumnResolver {
         problems
     }
 
-    /// Returns the row's columns that events used to depend on, that now supply no configured name, and that have been dropped. For
-    /// an essential value, such as the key, the columns that still exist qualify too, because NULL is rarely the right answer.
+    /// Returns the row's columns that the column `number` may have replaced, with those of its type first. They supply no configured
+    /// name now, and normally events used to depend on them and they have been dropped. There are two exceptions:
+    ///
+    /// - If the value `is_essential`, as the key is, they may still exist, because NULL is rarely the right answer.
+    /// - If the column `is_replaced` according to `former_columns`, a dropped one may be an intermediate step that was never used.
     fn possible_predecessors<'a>(
         &self,
         row: &NumberedRow<'a>,
         bound: &[Option<Binding>],
+        number: i16,
         is_essential: bool,
+        is_replaced: bool,
     ) -> Vec<&'a str> {
-        let qualifies = |number: &i16| {
-            self.history.event_columns.contains(number)
-                && (is_essential || !self.current.contains(*number))
+        let type_in_events = |number: &i16| self.history.event_columns.get(number);
+        let qualifies = |candidate: &i16| {
+            let was_used = type_in_events(candidate).is_some();
+            if self.current.contains(*candidate) {
+                was_used && is_essential
+            } else {
+                was_used || is_replaced
+            }
         };
-        let columns = row.names.iter().zip(&row.candidates).enumerate();
-        let unbound = columns.filter(|(index, _)| !bound.contains(&Some(Binding::Column(*index))));
-        unbound
-            .filter(|(_, (_, numbers))| numbers.iter().any(qualifies))
-            .map(|(_, (name, _))| *name)
-            .collect()
+        let mut found = Vec::new();
+        for (index, (name, numbers)) in row.names.iter().zip(&row.candidates).enumerate() {
+            if !bound.contains(&Some(Binding::Column(index))) && numbers.iter().any(qualifies) {
+                let has_other_type =
+                    numbers.iter().all(|it| type_in_events(it) != type_in_events(&number));
+                found.push((has_other_type, *name));
+            }
+        }
+        found.sort_by_key(|(has_other_type, _)| *has_other_type);
+        found.into_iter().map(|(_, name)| name).collect()
     }
 
-    /// Returns the unused columns that may have replaced a dropped one: those that were added along with the drop or later. For an
-    /// essential value, those that were added before it follow, newest first.
-    fn possible_successors(&self, is_essential: bool) -> impl Iterator<Item = &str> {
+    /// Returns the unused columns that may have replaced the `dropped` one, with those of its type first. They were added along with
+    /// the drop or later. For an essential value, those that were added before it qualify too.
+    fn possible_successors(&self, dropped: i16, is_essential: bool) -> impl Iterator<Item = &str> {
         let numbers = || self.current.by_number.keys().copied();
-        let added_with_drop = numbers().filter(|number| {
-            self.history.last_number_before_drop.is_some_and(|last| *number > last)
-        });
+        let drop = self.history.dropped.get(&dropped);
+        let added_with_drop =
+            numbers().filter(|number| drop.is_some_and(|drop| *number > drop.last_number));
         let added_earlier =
-            numbers().rev().filter(move |number| is_essential && self.history.was_added(*number));
-        let unused = added_with_drop
-            .chain(added_earlier)
-            .filter(|number| !self.history.uses.values().any(|it| it == number));
-        unused.filter_map(|number| self.current.name_of(number))
+            numbers().rev().filter(|number| is_essential && self.history.was_added(*number));
+
+        let mut found: Vec<i16> = added_with_drop.chain(added_earlier).collect();
+        found.retain(|number| !self.history.uses.values().any(|it| it == number));
+        found.sort_by_key(|number| {
+            self.current.type_of(*number) != self.history.event_columns.get(&dropped).copied()
+        });
+        found.into_iter().filter_map(|number| self.current.name_of(number))
     }
 
     /// If `name` could mean either its column `number` or another one, returns the other name of that column.
@@ -365,12 +398,14 @@ impl ColumnResolver {
         let (_, name_in_row) =
             self.current.by_number.keys().zip(&row.names).find(|(it, _)| **it == number)?;
         let other = self.current.number_of(name_in_row).filter(|other| *other != number)?;
-        let is_transposed = self.current_row().index_of_number(other) == row.index_of_name(name);
-        // Dropping a column and adding it again also transposes it with its neighbor.
-        let follows_dropped_column =
-            number.min(other) > 1 && !self.current.contains(number.min(other) - 1);
+        let today = self.current_row();
+        let has_same_names = row.names.iter().all(|it| today.names.contains(it));
+        let is_transposed =
+            has_same_names && today.index_of_number(other) == row.index_of_name(name);
+        // Dropping a column and adding it again can also transpose two names, but puts one of them after a dropped column.
+        let may_be_replacement = (1..number.max(other)).any(|it| !self.current.contains(it));
         let is_unseen_swap =
-            is_transposed && !follows_dropped_column && !self.history.has_had_name(other, name);
+            is_transposed && !may_be_replacement && !self.history.has_had_name(other, name);
         (is_unseen_swap && self.current.type_of(other) == self.current.type_of(number))
             .then_some(*name_in_row)
     }

@@ -88,7 +88,7 @@ async fn a_reused_name_holds_until_the_operator_chooses_a_column(mut fixture: Fi
     let fix = fixture.end_deployment_with_hold("is ambiguous").await;
 
     // The key stays in the renamed column. The fix's second choice has that column's name, and an entry for `former_columns`.
-    let (_, second_choice) = fix.split_once("if it now writes it to").expect(&fix);
+    let (_, second_choice) = fix.split_once("if it is now in").expect(&fix);
     let spans = code_spans(second_choice);
     fixture.replace_in_settings("order_id", &spans[0]);
     fixture.paste_under("source.postgres.tables.0.former_columns", &spans[1]);
