@@ -54,6 +54,12 @@ pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Fai
         (Reverse(a.severity), a.kind, &a.cause).cmp(&(Reverse(b.severity), b.kind, &b.cause))
     });
     problems.dedup_by(|a, b| a.cause == b.cause);
+    // The checks above have already found the renamed and missing columns.
+    problems.retain(|problem| {
+        !findings
+            .iter()
+            .any(|finding| finding.subject == "columns" && finding.message == problem.cause)
+    });
     findings.extend(problems.iter().map(Problem::finding));
 
     print_findings(&findings, json).map_err(output_failure)?;
