@@ -111,8 +111,11 @@ async fn add_tenant_with_gap(fixture: &Fixture, table: &str, missed: u32) {
 async fn run_printed_fix(fixture: &Fixture, relay: &mut Relay, reason: &str) {
     let status =
         relay.wait_status(reason, |status| status["reason"].to_string().contains(reason)).await;
-    let spans = code_spans(status["fix"].as_str().unwrap());
-    for sql in spans.iter().filter(|span| !span.starts_with("pgoutbox")) {
+    // A halted relay has a separate fix. A blocked one appends it to the reason.
+    let spans = code_spans(status["fix"].as_str().or(status["reason"].as_str()).unwrap());
+    for sql in
+        spans.iter().filter(|span| span.starts_with(char::is_uppercase) && span.contains(' '))
+    {
         fixture.run_sql(sql).await;
     }
 }
