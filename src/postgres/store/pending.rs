@@ -67,7 +67,7 @@ impl PendingEvents {
             session.execute("deleting scheduled events", DELETE_LIMITS, &sql).await?;
         }
 
-        // A resend that is only canceled would still complete the keys that it has started.
+        // A canceled resend continues until each started key has reached its newest event. Mark it as ended, so that it sends nothing.
         let had_open_resend = resend_job::cancel(session, &holder.slot).await?;
         if had_open_resend && let Some(mut job) = resend_job::read(session, &holder.slot).await? {
             job.progress.waits = None;

@@ -43,7 +43,7 @@ pub struct ColumnHistory {
     /// The dropped columns.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     dropped: BTreeMap<i16, ObservedDrop>,
-    /// The highest number when the history began. A row that lacks such a column is older than the history.
+    /// The columns up to this number are older than the history. Those with higher numbers were added since.
     last_original_number: Option<i16>,
     /// The column that each name in the configuration means.
     uses: BTreeMap<String, i16>,
@@ -52,10 +52,10 @@ pub struct ColumnHistory {
     former_uses: BTreeMap<String, i16>,
     /// The latest type OID of each column on which events have ever depended, as opposed to a status column, for example.
     event_columns: BTreeMap<i16, u32>,
-    /// The columns that came into use in place of another, each with the server's next transaction ID at that time. In an older row,
-    /// their NULL may stand for a value that the migration has not copied.
+    /// The columns that came into use in place of another, each with the server's next transaction ID when the relay noticed that.
+    /// In an older row, their NULL may stand for a value that the migration has not copied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    successors: BTreeMap<i16, u64>,
+    replaced_at: BTreeMap<i16, u64>,
     /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -67,7 +67,7 @@ pub struct ColumnHistory {
 struct ObservedDrop {
     /// The server's next transaction ID. Every row that had the column is older.
     next_xid: u64,
-    /// The highest number that had been recorded before. A later column may be the replacement.
+    /// The highest column number that was known until then. A column with a higher one is proposed as the replacement.
     last_number: i16,
 }
 
@@ -170,17 +170,18 @@ impl ColumnHistory {
         next.former_uses.extend(self.uses.clone());
         next.former_uses.retain(|name, _| !next.uses.contains_key(name));
 
-        next.record_successors(self, current);
+        next.record_replacements(self, current);
         next
     }
 
     /// Records the columns that have taken over from another since the `previous` observation.
-    fn record_successors(&mut self, previous: &Self, current: &CurrentColumns) {
+    fn record_replacements(&mut self, previous: &Self, current: &CurrentColumns) {
         for (name, number) in &self.uses {
             let declared =
                 self.former_columns.get(name).and_then(|former| self.uses.get(former.as_ref()?));
             let mut replaced = Vec::from_iter(declared);
-            // A column that has just come into use may replace any older column that was needed until now, unless NULL replaces that.
+            // Assume that a newly used column replaces any older one that events used until now and that is dropped. A dropped column
+            // with a `null` entry in `former_columns` has no replacement.
             if !previous.uses.values().any(|it| it == number) {
                 let needed = previous
                     .uses
@@ -204,10 +205,10 @@ impl ColumnHistory {
             if let Some(replaced_at) =
                 dropped_at.or(is_new_under_used_name.then_some(current.next_xid))
             {
-                self.successors.insert(*number, replaced_at);
+                self.replaced_at.insert(*number, replaced_at);
             }
         }
-        self.successors
+        self.replaced_at
             .retain(|_, replaced_at| current.next_xid < *replaced_at + MAX_COMPARABLE_XID_AGE);
     }
 
@@ -224,6 +225,9 @@ impl ColumnHistory {
 
     /// Whether `name`, which now belongs to the column `new`, could still be meant for its previous column. Otherwise the new column
     /// is a plain replacement, as when a migration builds a `bigint` ID beside the old one and then gives it the old name.
+    ///
+    /// The name is ambiguous if the previous column still exists, and events already use `new` for something else, or two columns of
+    /// one type have swapped names, or a fresh column has taken the name after the relay had followed the rename.
     fn is_ambiguous(
         &self,
         name: &str,
@@ -296,8 +300,8 @@ impl ColumnHistory {
             uses: renumber_uses(&self.uses),
             former_uses: renumber_uses(&self.former_uses),
             // The copied rows have new transaction IDs, so any of them may precede the drop.
-            successors: self
-                .successors
+            replaced_at: self
+                .replaced_at
                 .keys()
                 .map(|old| (renumber(old), current.next_xid))
                 .collect(),

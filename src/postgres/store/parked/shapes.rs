@@ -36,7 +36,7 @@ impl<'a> StoredShapes<'a> {
         }
     }
 
-    /// Returns the event's shape. Its table is described again if the event may be from a migration that the catalog has missed.
+    /// Returns the event's shape. If its columns do not fit the cached description of its table, that is read again, once per pass.
     pub(super) async fn look_up(
         &mut self,
         session: &SqlSession,
@@ -56,7 +56,7 @@ impl<'a> StoredShapes<'a> {
         Ok(self.get(stored))
     }
 
-    /// Returns the event's shape according to the catalog as it is.
+    /// Returns the event's shape according to the cached description of its table.
     pub(super) fn get(&mut self, stored: &StoredEvent<'_>) -> Arc<Shape> {
         if let Some(shape) = self.cached(stored) {
             return shape;

@@ -47,8 +47,8 @@ impl State {
         }
     }
 
-    /// Whether this deployment lets the relay read its tables: some table is readable, and none streams without being so.
-    /// A deployment that never grants on its new tables therefore waits once at most.
+    /// Whether this deployment lets the relay read its tables: some table is readable, and every other one still awaits its grant.
+    /// Once a wait has expired, new tables do not wait for as long as that table stays unreadable.
     fn expects_grants(&self, catalog: &Catalog) -> bool {
         let tables = &catalog.tables;
         tables.values().any(|table| table.may_select())

@@ -82,7 +82,7 @@ fn propose(proposal: &mut FormerColumns, name: &str, problem: ColumnProblem<'_>)
         ColumnProblem::NotInRow { predecessor } => {
             proposal.insert(end_of_chain(proposal, name).to_owned(), predecessor.map(str::to_owned))
         }
-        // Only a change of the entry resolves an ambiguity, and removing this one has the same effect on rows.
+        // The entry `name: name` is left from an earlier swap. Only a changed entry decides, so it is removed.
         ColumnProblem::Ambiguous { .. } if proposal.get(name) == Some(&own_name) => {
             proposal.remove(name)
         }

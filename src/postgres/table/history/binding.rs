@@ -156,7 +156,7 @@ impl ColumnResolver {
         rows: impl Iterator<Item = (u32, &'a Tuple)> + Clone,
     ) -> Result<(), Failure> {
         let mut affected = Vec::new();
-        for (number, dropped_at) in &self.history.successors {
+        for (number, dropped_at) in &self.history.replaced_at {
             let row = self.current_row();
             let Some((index, name)) =
                 row.index_of_number(*number).zip(self.current.name_of(*number))
@@ -202,7 +202,12 @@ impl ColumnResolver {
         self.used.iter().map(bind).collect()
     }
 
-    /// Returns the index of the row's column for a configured name.
+    /// Returns the index of the row's column for a configured name. It tries, in this order:
+    ///
+    /// 1. the recorded column, if it has its expected name;
+    /// 2. a column with the name of a predecessor in `former_columns`;
+    /// 3. the recorded column of the name, of a predecessor or of a successor, under any name;
+    /// 4. a role's default names.
     fn find(&self, row: &NumberedRow<'_>, used: &UsedName) -> Option<usize> {
         let name = used.name.as_str();
         let former_columns = &self.config.former_columns;
@@ -245,8 +250,8 @@ impl ColumnResolver {
         })
     }
 
-    /// Finds a role under one of its default names, in a row that is older than the role's present column. That name must have been
-    /// in use before, unless the row is so old that the history cannot tell.
+    /// Finds a role under a default name, such as `type` in a row from before `event_type` was added. The relay must have used `type`
+    /// at some time, unless the row is older than the history.
     fn find_by_default_name(&self, row: &NumberedRow<'_>, used: &UsedName) -> Option<usize> {
         let number = *self.history.uses.get(&used.name)?;
         let predates_column =
@@ -263,8 +268,8 @@ impl ColumnResolver {
 
     /// Returns the index of the row's column for `name`, according to the history alone.
     ///
-    /// If one column had the name when the row was written, and another has it now, the first one has the value. The exception is
-    /// a second column that the relay was already using under its earlier name.
+    /// The column that had the name when the row was written wins: after `big_id` has become `id`, older rows still use the old `id`.
+    /// However, if `big_id` was itself configured, it already had the value in those rows, and wins.
     fn follow(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
         let by_name = row.index_of_name(name);
         let Some(number) = self.history.ever_used_column(name) else { return by_name };
@@ -324,10 +329,10 @@ impl ColumnResolver {
         problems
     }
 
-    /// Returns the row's columns that the column `number` may have replaced, with those of its type first. They supply no configured
-    /// name now, and normally events used to depend on them and they have been dropped. There are two exceptions:
+    /// Guesses which of the row's columns the column `number` has replaced, with those of its type first. Any guess holds the row.
+    /// A column qualifies if events once used it, no longer do, and it has been dropped. There are two exceptions:
     ///
-    /// - If the value `is_essential`, as the key is, they may still exist, because NULL is rarely the right answer.
+    /// - If the value `is_essential`, as the key is, the old column may still exist, because NULL is rarely the right answer.
     /// - If the column `is_replaced` according to `former_columns`, a dropped one may be an intermediate step that was never used.
     fn possible_predecessors<'a>(
         &self,

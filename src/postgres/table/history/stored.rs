@@ -9,7 +9,8 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
-/// A condition on a state row: its relay has recorded this server, and the present OID of `pgoutbox.relay` in `home`.
+/// A condition that a state row is not a copy. The relay's main row (`head`) must have this server's system identifier, and its column
+/// `home` must still equal the OID of `pgoutbox.relay`, which a restore changes.
 const IS_AT_HOME_SQL: &str = "\
 EXISTS (SELECT FROM pgoutbox.relay AS head, pg_control_system() AS server
         WHERE head.slot || '/state' = relay.slot AND head.system_identifier = server.system_identifier::text
@@ -38,8 +39,8 @@ impl StoredHistories {
         let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref()) else {
             return Ok(Self::default());
         };
-        // The row `<slot>/state` has the table entries in its column `resend`, and its writer's transaction ID in `epoch`. That differs
-        // from `xmin` after a restore, but also after a rewrite in place, as by pg_repack.
+        // The row `<slot>/state` reuses two columns: `resend` has the table entries, and `epoch` the ID of the writing transaction. If that
+        // equals `xmin`, the row was written in this database. pg_repack changes `xmin`, so `IS_AT_HOME_SQL` counts as proof too.
         // A shard that `reshard` has yet to create has no such row, and continues the history of its set.
         let sql = format!(
             "SELECT entry.key::bigint AS oid, entry.value -> 'name' AS name, entry.value -> 'columns' AS history, is_original
