@@ -30,6 +30,8 @@ pub enum Binding {
 pub struct ColumnHold {
     pub message: String,
     pub fix: String,
+    /// Whether the table has never had the column, so that the fault may be in the configuration.
+    pub may_be_typo: bool,
 }
 
 impl ColumnBindings {

@@ -175,6 +175,7 @@ pub fn shape_with_column_hold() -> Arc<Shape> {
     shape.bindings.hold = Some(ColumnHold {
         message: "the table has no column `aggregate_id` any more".to_owned(),
         fix: "set `former_columns: {job_id: aggregate_id}`".to_owned(),
+        may_be_typo: false,
     });
     Arc::new(shape)
 }

@@ -110,7 +110,10 @@ fn required_columns(
     shape: &Shape,
     purpose: PreflightPurpose,
 ) -> Result<Vec<String>, Failure> {
-    // `Preflight::check_columns` reports a hold, which must not prevent a start, because older rows can still be delivered.
+    if let Some(hold) = shape.bindings.hold.as_ref().filter(|hold| hold.may_be_typo) {
+        router.check_columns(shape).map_err(|error| Failure::from(error).fix(hold.fix.clone()))?;
+    }
+    // `Preflight::check_columns` reports any other hold. It must not prevent a start, because older rows can still be delivered.
     if shape.columns.is_empty() || shape.bindings.hold.is_some() {
         return Ok(router.columns_needed(shape));
     }

@@ -7,6 +7,8 @@ use crate::outbox::ColumnHold;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
+const NULL_KEY_WARNING: &str = " (events with a NULL key are not kept in order)";
+
 /// Why the value for a configured name is unknown.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ColumnProblem<'a> {
@@ -14,6 +16,8 @@ pub(super) enum ColumnProblem<'a> {
     Dropped { successor: Option<&'a str> },
     /// The row is older than the column. `predecessor` is the row's column that may have its value.
     NotInRow { predecessor: Option<&'a str> },
+    /// The table has never had the column. `predecessor` is a column that the configuration used before.
+    Unknown { predecessor: Option<&'a str> },
     /// The name has passed to another column, and the previous one is called `other_name`.
     Ambiguous { other_name: &'a str },
 }
@@ -39,6 +43,7 @@ pub(super) fn hold(
         ColumnProblem::Dropped { .. } => format!(
             "table `{table}` has no column `{name}` any more, but the configuration uses it"
         ),
+        ColumnProblem::Unknown { .. } => format!("table `{table}` has no column `{name}`"),
         ColumnProblem::NotInRow { .. } => {
             format!("older rows of table `{table}` have no column `{name}`")
         }
@@ -50,7 +55,8 @@ pub(super) fn hold(
         ColumnProblem::Dropped { successor: Some(new) } => {
             format!("if `{new}` replaces `{name}`, {apply}{or_null}")
         }
-        ColumnProblem::NotInRow { predecessor: Some(old) } => {
+        ColumnProblem::NotInRow { predecessor: Some(old) }
+        | ColumnProblem::Unknown { predecessor: Some(old) } => {
             format!("if `{name}` replaces `{old}`, {apply}{or_null}")
         }
         ColumnProblem::Ambiguous { other_name } => format!(
@@ -66,7 +72,16 @@ pub(super) fn hold(
             "to send NULL in its place, {apply}; if one column replaces another, use the entry `NEW: OLD` with their names instead"
         ),
     };
-    Some(ColumnHold { message, fix })
+    let fix = if *purpose == Purpose::OrderingKey
+        && !matches!(problem, ColumnProblem::Ambiguous { .. })
+    {
+        format!("{fix}{NULL_KEY_WARNING}")
+    } else {
+        fix
+    };
+    let may_be_typo =
+        problems.iter().any(|(_, problem)| matches!(problem, ColumnProblem::Unknown { .. }));
+    Some(ColumnHold { message, fix, may_be_typo })
 }
 
 /// Changes `proposal` so that it resolves `problem` for the configured `name`.
@@ -79,7 +94,7 @@ fn propose(proposal: &mut FormerColumns, name: &str, problem: ColumnProblem<'_>)
         ColumnProblem::Dropped { successor: None } => {
             proposal.insert(end_of_chain(proposal, name).to_owned(), None)
         }
-        ColumnProblem::NotInRow { predecessor } => {
+        ColumnProblem::NotInRow { predecessor } | ColumnProblem::Unknown { predecessor } => {
             proposal.insert(end_of_chain(proposal, name).to_owned(), predecessor.map(str::to_owned))
         }
         // The entry `name: name` is left from an earlier swap. Only a changed entry decides, so it is removed.
@@ -119,15 +134,22 @@ pub(super) fn lost_values(config: &TableConfig, name: &str, all_affected: &[&str
         "older rows of table `{table}` have NULL in `{name}`, which replaces an earlier column"
     ))
     .fix(format!(
-        "fill in `{name}` in those rows; or to send them with NULL, {}",
+        "fill in `{name}` in those rows; or to send them with NULL, {}{NULL_KEY_WARNING}",
         apply_setting(config, &proposal)
     ))
 }
 
 /// Describes a configured name whose column the relay has followed to `new_name`.
-pub(super) fn outdated_name(config: &TableConfig, used: &UsedName, new_name: &str) -> Failure {
+pub(super) fn outdated_name(
+    config: &TableConfig,
+    used: &UsedName,
+    new_name: &str,
+    matches_pattern: bool,
+) -> Failure {
     let name = &used.name;
     let table = TableName::from(config);
+    let condition =
+        if matches_pattern { "once every table of the pattern has the new name, " } else { "" };
     let change = match used.role {
         Some(role) => {
             format!("add `{}: {}` to the `columns` of `{table}`", role.name(), yaml_name(new_name))
@@ -135,7 +157,7 @@ pub(super) fn outdated_name(config: &TableConfig, used: &UsedName, new_name: &st
         None => format!("replace `{name}` with `{new_name}` in the configuration"),
     };
     Failure::fixable(format!("column `{name}` of table `{table}` is now `{new_name}`; the relay follows it, and events are unchanged"))
-        .fix(format!("{change}, and reload the relay"))
+        .fix(format!("{condition}{change}, and reload the relay"))
 }
 
 fn apply_setting(config: &TableConfig, former_columns: &FormerColumns) -> String {

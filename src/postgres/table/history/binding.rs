@@ -21,6 +21,8 @@ pub struct ColumnResolver {
     config: TableConfig,
     current: CurrentColumns,
     used: Vec<UsedName>,
+    /// Whether the configuration includes the table through a pattern, so that other tables share its settings.
+    matches_pattern: bool,
     /// Whether a route has `expand_payload`, which puts the configured name of the payload column into its messages.
     expands_payload: bool,
     /// The history, including the observation of `current`.
@@ -63,7 +65,9 @@ impl ColumnResolver {
         let history = Arc::new(previous.observe(&current, &used, &config.former_columns));
         let expands_payload =
             source.routes.iter().any(|route| route.message.converters.expand_payload.is_some());
-        Self { config, current, used, expands_payload, history }
+        let matches_pattern =
+            source.tables.iter().all(|it| it.schema != config.schema || it.table != config.table);
+        Self { config, current, used, matches_pattern, expands_payload, history }
     }
 
     pub fn history(&self) -> &Arc<ColumnHistory> {
@@ -143,7 +147,12 @@ impl ColumnResolver {
                 || (used.purpose == Purpose::Auxiliary && DETECTED_COLUMNS.contains(&name));
             let would_change_messages = self.expands_payload && used.role == Some(Role::Payload);
             if new_name != name && !is_still_default && !needs_no_update && !would_change_messages {
-                warnings.push(advice::outdated_name(&self.config, used, new_name));
+                warnings.push(advice::outdated_name(
+                    &self.config,
+                    used,
+                    new_name,
+                    self.matches_pattern,
+                ));
             }
         }
         warnings
@@ -294,9 +303,15 @@ impl ColumnResolver {
 
         let mut problems = Vec::new();
         for (used, binding) in in_event {
-            // A name that has never had a column is an optional header or a typo, which routing handles.
             let mut related = self.related_names(&used.name);
-            let Some(&number) = related.find_map(|it| self.history.uses.get(it)) else { continue };
+            let Some(&number) = related.find_map(|it| self.history.uses.get(it)) else {
+                if binding.is_none() {
+                    problems.extend(
+                        self.unknown_name_problem(row, bound, used).map(|problem| (used, problem)),
+                    );
+                }
+                continue;
+            };
             let is_essential = used.purpose >= Purpose::OrderingKey;
             if let Some(other_name) = self.competing_name(row, &used.name, number) {
                 problems.push((used, ColumnProblem::Ambiguous { other_name }));
@@ -305,6 +320,7 @@ impl ColumnResolver {
             } else if self.find(&self.current_row(), used).is_some() {
                 // The table has a column for this name, but this row does not.
                 let is_replaced = !self.current.contains(number)
+                    || self.history.replaced_at.contains_key(&number)
                     || self.config.former_columns.contains_key(&used.name);
                 let mut candidates = row.possible_names(number).chain(self.possible_predecessors(
                     row,
@@ -329,11 +345,31 @@ impl ColumnResolver {
         problems
     }
 
+    /// Handles a name that has never had a column in this table. That is usually an optional header, or a typo that prevents the start.
+    /// However, a relay can run while one tenant lacks the key column, and that tenant's events must not be sent without a key.
+    fn unknown_name_problem<'a>(
+        &self,
+        row: &NumberedRow<'a>,
+        bound: &[Option<Binding>],
+        used: &UsedName,
+    ) -> Option<ColumnProblem<'a>> {
+        // Routing reads a role without its mapped column from a column that has the role's own name.
+        let has_fallback = used.role.is_some_and(|role| row.index_of_name(role.name()).is_some());
+        if !self.matches_pattern || used.purpose != Purpose::OrderingKey || has_fallback {
+            return None;
+        }
+        let no_number = 0;
+        let predecessors = self.possible_predecessors(
+            row, bound, no_number, /* is_essential */ true, /* is_replaced */ false,
+        );
+        Some(ColumnProblem::Unknown { predecessor: predecessors.first().copied() })
+    }
+
     /// Guesses which of the row's columns the column `number` has replaced, with those of its type first. Any guess holds the row.
     /// A column qualifies if events once used it, no longer do, and it has been dropped. There are two exceptions:
     ///
     /// - If the value `is_essential`, as the key is, the old column may still exist, because NULL is rarely the right answer.
-    /// - If the column `is_replaced` according to `former_columns`, a dropped one may be an intermediate step that was never used.
+    /// - If the column `is_replaced`, so that it certainly had a predecessor, a dropped one may be an intermediate step that was never used.
     fn possible_predecessors<'a>(
         &self,
         row: &NumberedRow<'a>,
@@ -356,11 +392,14 @@ impl ColumnResolver {
             if !bound.contains(&Some(Binding::Column(index))) && numbers.iter().any(qualifies) {
                 let has_other_type =
                     numbers.iter().all(|it| type_in_events(it) != type_in_events(&number));
-                found.push((has_other_type, *name));
+                let was_never_used = numbers.iter().all(|it| type_in_events(it).is_none());
+                // Of the unused columns, the last one is the most likely intermediate step.
+                let position = if was_never_used { usize::MAX - index } else { index };
+                found.push((has_other_type, position, *name));
             }
         }
-        found.sort_by_key(|(has_other_type, _)| *has_other_type);
-        found.into_iter().map(|(_, name)| name).collect()
+        found.sort_unstable();
+        found.into_iter().map(|(.., name)| name).collect()
     }
 
     /// Returns the unused columns that may have replaced the `dropped` one, with those of its type first. They were added along with

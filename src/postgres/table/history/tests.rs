@@ -443,3 +443,36 @@ fn migrate_randomly(seed: u64, kinds: &[Migration]) -> (Model, Vec<Row>) {
     }
     (model, rows)
 }
+
+#[test]
+fn a_tenant_that_has_not_got_the_new_key_column_yet_is_held_until_former_columns_names_the_old_one()
+{
+    let resolver = |settings: &str, history: &ColumnHistory| {
+        let yaml = format!(
+            "source: {{postgres: {{url: x, tables: [{{table: '*.outbox', {settings}}}]}}}}"
+        );
+        let config = Config::parse(&yaml, /* file */ None, &|_: &str| None).unwrap();
+        let source = config.source.postgres().unwrap();
+        let columns = ["id", "order_id", "payload"]
+            .map(|name| Column { name: name.to_owned(), type_oid: types::TEXT });
+        let current = CurrentColumns {
+            by_number: (1..).zip(columns).collect(),
+            last_number: 3,
+            ..CurrentColumns::default()
+        };
+        ColumnResolver::new(source, source.table("tenant", "outbox").unwrap(), current, history)
+    };
+    let before = resolver("columns: {aggregate_id: order_id}", &ColumnHistory::default());
+
+    let updated_too_early = resolver("columns: {aggregate_id: job_id}", before.history());
+    let hold = updated_too_early.current_shape().bindings.hold.unwrap();
+    let setting = hold.fix.split('`').find(|span| span.starts_with("former_columns")).unwrap();
+
+    let fixed = resolver(
+        &format!("columns: {{aggregate_id: job_id}}, {setting}"),
+        updated_too_early.history(),
+    );
+    let shape = fixed.current_shape();
+    assert_eq!(shape.bindings.hold, None);
+    assert_eq!(shape.column_index("job_id"), Some(1));
+}
