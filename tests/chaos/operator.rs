@@ -182,9 +182,12 @@ impl Walk<'_> {
     /// Runs `pgoutbox check`, and returns the fixes of its findings, separated by newlines.
     pub fn fixes_from_check(&mut self, relay: usize) -> Result<String> {
         let output = self.run_command(relay, &["check", "--json"], LONG_TIMEOUT_MS)?;
-        let findings: Vec<Value> =
-            output.text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-        Ok(findings.iter().filter_map(|it| it["fix"].as_str()).collect::<Vec<_>>().join("\n"))
+        // The findings are indented JSON among log lines, so each fix is on a line of its own.
+        let fix_in = |line: &str| {
+            let json = line.trim().strip_prefix("\"fix\": ")?.trim_end_matches(',');
+            serde_json::from_str::<String>(json).ok()
+        };
+        Ok(output.text.lines().filter_map(fix_in).collect::<Vec<_>>().join("\n"))
     }
 
     /// Returns whether every shard is streaming, has an active slot unless it polls, and is known to have no gap.
