@@ -242,15 +242,14 @@ impl Walk<'_> {
     }
 
     /// Starts missing instances, applies fixes and retries parked events, for a caller that does so repeatedly and counts its rounds
-    /// from 1. Once in [`ROUNDS_PER_CHECK`] rounds, this also applies the fixes of `pgoutbox check`.
+    /// from 1. Once in [`ROUNDS_PER_CHECK`] rounds, this also runs `pgoutbox check`, which must not panic. Its fixes are not applied,
+    /// because it advises `init` even for a healthy relay, which could hide a stall that the relay's own status does not explain.
     pub fn run_repair_round(&mut self, relay: usize, round: u64) -> Result {
         self.start_missing_instances(relay)?;
-        let check_fixes = if round.is_multiple_of(ROUNDS_PER_CHECK) {
-            self.fixes_from_check(relay)?
-        } else {
-            String::new()
-        };
-        self.apply_fixes(relay, &check_fixes)?;
+        if round.is_multiple_of(ROUNDS_PER_CHECK) {
+            self.run_command(relay, &["check", "--json"], LONG_TIMEOUT_MS)?;
+        }
+        self.apply_fixes(relay, "")?;
 
         // Each stored event is identified by its relay and its number. Skipped events stay stored, but need no retry.
         let has_parked =
