@@ -12,7 +12,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::index::IndexBuilder;
 use crate::postgres::setup::live;
 use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::StoredState;
+use crate::postgres::store::{StoredState, shards};
 use crate::postgres::table::{Catalog, Index, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
@@ -49,6 +49,8 @@ impl Init<'_> {
         }
         let is_new = StoredState::read(session, name).await?.is_none();
         if is_new {
+            // A `reshard` may have removed the state since `init` began, and the replaced relay must not come back.
+            shards::verify_count(session, &config.source).await?;
             // This decides whether the rows that the tables already have are sent or skipped.
             let existing = self.decide_existing_rows().await?;
             // The new relay starts by reading its tables, rather than at a position of a slot.

@@ -181,6 +181,10 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let existing_slot = slot::describe(session, name).await?;
         let view = RelayView::read(session, &config.source).await?;
+        if view.is_none() {
+            // A `reshard` may have removed the state since `init` began. Nobody would read a new slot for the replaced relay.
+            store::shards::verify_count(session, &config.source).await?;
+        }
         // `untagged` removes the tag that a relay may have added to the position, which leaves the aligned LSN.
         let confirmed_position = existing_slot
             .as_ref()
