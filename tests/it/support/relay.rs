@@ -309,9 +309,13 @@ impl Relay {
         mut probe: impl AsyncFnMut() -> Result<T, S>,
     ) -> T {
         let process = &mut self.process;
+        let collectors = &self.collectors;
         wait_while_progressing(what, async || {
+            // The awaited line may be the process's last, so an exit counts only if the probe has seen all of the output.
+            let is_output_complete = collectors.iter().all(JoinHandle::is_finished);
             let value = probe().await;
             if value.is_err()
+                && is_output_complete
                 && let Some(status) = process.exit_status()
             {
                 panic!("the relay ended while a test waited for {what}: {status}");
