@@ -1,7 +1,8 @@
 //! Consumes RabbitMQ queues, each in order, so that tests can check what a relay has delivered.
 //!
 //! To find the end of a queue, the reader publishes an *end marker*, an empty message with a unique ID, and reads until
-//! that arrives. For a stream, it compares its offset with the message count instead. Tests never see the markers.
+//! that arrives. Tests never see the markers. A stream's message count could not replace them, because the broker takes it
+//! from statistics that are several seconds old.
 
 use std::collections::HashSet;
 use std::future::Future;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use lapin::message::DeliveryResult;
 use lapin::options::{
     BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-    ConfirmSelectOptions, QueueDeclareOptions,
+    ConfirmSelectOptions,
 };
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, ConsumerDelegate};
@@ -169,19 +170,12 @@ impl RabbitReader {
             self.queues.iter().filter(|cursor| cursor.last_marker_id.as_deref() != Some(marker_id))
         {
             let channel = &self.queue_subscription.as_ref()?.channel;
-            if let Some(next_offset) = cursor.next_stream_offset {
-                let end_offset = stream_length(channel, &cursor.queue).await?;
-                if next_offset != end_offset {
-                    left += 1;
-                }
-            } else {
-                left += 1;
-                // A full queue may reject the marker, in which case the next call tries again.
-                if !queues_with_marker.contains(&cursor.queue)
-                    && publish_end_marker(channel, &cursor.queue, marker_id).await.unwrap_or(false)
-                {
-                    queues_with_marker.insert(cursor.queue.clone());
-                }
+            left += 1;
+            // A full queue may reject the marker, in which case the next call tries again.
+            if !queues_with_marker.contains(&cursor.queue)
+                && publish_end_marker(channel, &cursor.queue, marker_id).await.unwrap_or(false)
+            {
+                queues_with_marker.insert(cursor.queue.clone());
             }
         }
         Some(left)
@@ -291,13 +285,6 @@ impl RabbitReader {
         }
         Ok(Subscription { channel, connection, has_consumer_ended })
     }
-}
-
-/// Returns the number of messages in a stream, which is its end offset as long as retention has deleted none.
-async fn stream_length(channel: &Channel, queue: &str) -> Option<i64> {
-    let options = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
-    let queue = channel.queue_declare(queue.into(), options, FieldTable::default()).await.ok()?;
-    Some(queue.message_count().into())
 }
 
 /// Publishes an end marker to `queue`, and returns whether the broker accepted it.
