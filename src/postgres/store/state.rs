@@ -22,6 +22,7 @@
 //! | `observe` | Reconciles the state with the configuration, catalog and slot, and pins the tables that may have missed rows |
 //! | `repeat` | Remembers a completed backfill as a [`ClosedGap`], and repeats it if its overlap may leave a key on an old event |
 //! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
+//! | `renamed_columns` | Keeps stored SQL conditions working after their columns were renamed |
 //! | `partitions` | Preserves the progress of a polled partition that is detached from its table |
 //! | `horizon`, `exemption` | Record which rows need no receipt |
 //! | `deployment` | Records whether the relay is configured or a trial, and which sinks it has |
@@ -32,6 +33,7 @@ mod grant;
 mod registry;
 mod horizon;
 mod exemption;
+mod renamed_columns;
 mod predicate;
 mod partitions;
 mod observe;
@@ -135,6 +137,7 @@ impl State {
             }
             pin.repair = pin.repair.max(repair);
             pin.target = None;
+            pin.grant_wait.take_if(|wait| *wait == GrantWait::Unneeded);
             entry.progress = progress;
         });
         self.drop_cursors(oid);

@@ -9,6 +9,7 @@
 //! | `tables` | Tables that join or leave the configuration or the publication, or are renamed |
 //! | `grants` | Gaps in tables that the relay's role may not read yet |
 //! | `backfills` | Transactions that commit while a backfill is being prepared or is running |
+//! | `changed_columns` | Columns that are renamed or dropped while their table awaits a backfill |
 //! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
 //! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
 //! | `database_copies` | `recover --accept` and `recover --discard-pending` on a copy of the database |
@@ -53,6 +54,7 @@ mod fixture;
 mod tables;
 mod grants;
 mod backfills;
+mod changed_columns;
 mod slots;
 mod servers;
 mod database_copies;

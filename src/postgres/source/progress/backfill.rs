@@ -36,6 +36,9 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
+/// The SQLSTATE of a query that uses a column which does not exist.
+const UNDEFINED_COLUMN: &str = "42703";
+
 #[derive(Debug, Default)]
 pub(super) struct PinnedTables {
     /// The latest outcome of each table's survey.
@@ -96,6 +99,9 @@ impl PinnedTables {
             {
                 // Unlike above, the backfill can start only after an operator has repaired the publication, columns or grant. The
                 // table is held meanwhile. The sabotage omits that, so that newer rows overtake the gap.
+                //
+                // Its rows cannot be left to the backfill, because only the WAL has deleted rows, dropped values and the commit order.
+                // Nor can they be parked, because the slot would pass them, and `backfill_start` would place the gap behind them.
                 held.extend(&table.member_oids);
                 obstacle = obstacle.or_else(|| backfill_obstacle(config, state, table));
                 if state.awaits_grant(table) {
@@ -175,8 +181,10 @@ impl PinnedTables {
         }
     }
 
-    pub(super) fn awaits_grant(&self) -> bool {
-        self.awaits_grant
+    /// Whether a backfill waits for a grant, or its survey has failed on a column that may have been renamed.
+    pub(super) fn awaits_catalog_change(&self) -> bool {
+        let mut failures = self.outcomes.iter().filter_map(|(_, outcome)| outcome.failure());
+        self.awaits_grant || failures.any(|it| it.error_code() == Some(UNDEFINED_COLUMN))
     }
 
     /// Whether a survey or a new session is pending, so that the tracker should check frequently.
@@ -334,7 +342,10 @@ fn backfill_obstacle(config: &TrackerConfig, state: &State, table: &Table) -> Op
     let (reason, fix) =
         state.explain_pin(&config.source, table, state.pin_of(table.oid)?, &config.role);
     Some(
-        Failure::fixable(format!("table `{}` cannot be backfilled yet: {reason}", table.name))
-            .fix(fix?),
+        Failure::fixable(format!(
+            "all tables wait, because table `{}` cannot be backfilled yet: {reason}",
+            table.name
+        ))
+        .fix(fix?),
     )
 }

@@ -1,7 +1,7 @@
 //! Decides whether the stream waits for the `SELECT` privilege that a table's backfill lacks.
 //!
-//! Waiting keeps later rows from overtaking the gap, but it stops the whole stream. The relay therefore waits only for a
-//! grant that it can expect:
+//! Waiting keeps later rows from overtaking the gap, but it stops the whole stream at the table's next row. The relay therefore
+//! does not wait for a new table that was published from its creation, and otherwise only for a grant that it can expect:
 //!
 //! - A table that is configured by name waits indefinitely, because no relay starts without that privilege.
 //! - A table that matches a pattern may stream without it. It waits only while its pin has a [`GrantWait`].
@@ -12,9 +12,10 @@ use super::State;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::timestamp::Timestamp;
 
-const MAX_GRANT_WAIT_MICROS: i64 = 5 * 60 * 1_000_000;
+/// This exceeds the minute that the catalog can take to show a grant through a role membership.
+const MAX_GRANT_WAIT_MICROS: i64 = 90 * 1_000_000;
 
-/// The wait of a new table that matches a pattern. It is stored, so that a restart neither ends nor extends it.
+/// The wait of a new table. It is stored, so that a restart neither ends nor extends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GrantWait {
@@ -22,25 +23,54 @@ pub enum GrantWait {
     Undecided,
     /// The table waits until the server's clock reaches this time.
     Until(Timestamp),
+    /// The table is configured by name, but does not wait, because it was published from its creation. A later gap ends this exception.
+    Unneeded,
+}
+
+impl GrantWait {
+    /// Returns the initial wait of a table that a streaming relay sees for the first time.
+    pub(super) fn of_new_table(table: &Table) -> Option<Self> {
+        if !table.lacks_only_grant() {
+            return None;
+        }
+        if !table.is_named {
+            return Some(Self::Undecided);
+        }
+        let was_always_published = table.fingerprint.is_some() && !table.is_published_late;
+        was_always_published.then_some(Self::Unneeded)
+    }
 }
 
 impl State {
     /// Whether a pinned table lacks a grant for which the stream should wait.
     pub fn awaits_grant(&self, table: &Table) -> bool {
-        table.lacks_only_grant() && (table.is_named || self.grant_wait(table).is_some())
+        let should_wait = match self.grant_wait(table) {
+            Some(GrantWait::Undecided | GrantWait::Until(_)) => true,
+            Some(GrantWait::Unneeded) => false,
+            None => table.is_named,
+        };
+        should_wait && table.lacks_only_grant()
     }
 
     /// Starts and ends the waits of the tables that match a pattern. `now` is the server's time.
     pub fn update_grant_waits(&mut self, catalog: &Catalog, now: Timestamp) {
+        // Once one table has waited in vain, all waits end, so that a series of new tables does not prolong the stall.
+        let has_waited_in_vain = catalog.tables.values().any(|table| {
+            table.lacks_only_grant()
+                && matches!(self.grant_wait(table), Some(GrantWait::Until(deadline)) if now >= deadline)
+        });
+
         for table in catalog.tables.values() {
             let is_published = table.fingerprint.is_some();
             let next_wait = match self.grant_wait(table) {
                 Some(GrantWait::Undecided) if is_published => {
                     // The slot has all rows of a table that was published from its creation, so there is no gap to overtake.
-                    let should_wait = table.is_published_late && self.expects_grants(catalog);
+                    let should_wait = table.is_published_late
+                        && !has_waited_in_vain
+                        && self.expects_grants(catalog);
                     should_wait.then_some(GrantWait::Until(now.plus_micros(MAX_GRANT_WAIT_MICROS)))
                 }
-                Some(GrantWait::Until(deadline)) if now >= deadline => None,
+                Some(GrantWait::Until(deadline)) if has_waited_in_vain || now >= deadline => None,
                 _ => continue,
             };
             self.edit_pin(table.oid, |pin| pin.grant_wait = next_wait);
@@ -86,7 +116,7 @@ mod tests {
         }
 
         let mut state = State::default();
-        for (seconds, waits) in [(0, true), (299, true), (300, false), (301, false)] {
+        for (seconds, waits) in [(0, true), (89, true), (90, false), (91, false)] {
             state.reconcile(source, &catalog);
             state.update_grant_waits(&catalog, Timestamp::from_micros(seconds * 1_000_000));
             assert_eq!(state.awaits_grant(catalog.get(2).unwrap()), waits, "after {seconds} s");

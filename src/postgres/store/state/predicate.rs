@@ -21,6 +21,7 @@
 //! A *progress* is a snapshot and a *horizon*, which is a transaction ID. The progress covers a row if the snapshot
 //! sees the row's transaction, or if the row's `xmin` is below the horizon.
 
+use super::renamed_columns::follow_renames;
 use super::{
     BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
     Source, State,
@@ -94,9 +95,14 @@ impl State {
     pub fn selected_sql(&self, table: &Table) -> Condition {
         // A selection applies only to the rows that the progress `scope` covers, so all later rows pass. The newline ends any `--`
         // comment in an operator's condition.
-        let term = |Selection { condition, scope }: &Selection| match scope {
-            Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unprocessed_sql(table)),
-            None => format!(" AND ({condition}\n)"),
+        let term = |Selection { condition, scope }: &Selection| {
+            let condition = follow_renames(condition, table);
+            match scope {
+                Some(scope) => {
+                    format!(" AND (({condition}\n) OR {})", scope.unprocessed_sql(table))
+                }
+                None => format!(" AND ({condition}\n)"),
+            }
         };
         let selections = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.selections);
         let terms: String = selections.map(term).collect();

@@ -247,14 +247,14 @@ async fn the_fix_names_a_backfill_condition_whose_column_is_missing(
     fixture.insert_event(1).await;
     fixture.run_sql("ALTER TABLE outbox ADD done boolean").await;
     fixture.admin_command(&["init", "--existing", "send", "--existing-where", "done IS NULL"]);
-    fixture.run_sql("ALTER TABLE outbox RENAME done TO other").await;
+    fixture.run_sql("ALTER TABLE outbox DROP done").await;
     let mut relay = Relay::start(&fixture.settings);
     relay
         .wait_status("the fix", |status| {
             status["monitor"]["gaps"][0]["fix"].to_string().contains("`done IS NULL`")
         })
         .await;
-    fixture.run_sql("ALTER TABLE outbox RENAME other TO done").await;
+    fixture.run_sql("ALTER TABLE outbox ADD done boolean").await;
     expect_first_deliveries(&relay, &[1]).await
 }
 

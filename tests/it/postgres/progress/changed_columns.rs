@@ -1,0 +1,70 @@
+//! Tests migrations that rename or drop a column while its table awaits a backfill.
+
+use serde_json::{Value, json};
+
+use super::fixture::{
+    Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_first_deliveries,
+};
+use crate::support::{Relay, code_spans};
+
+scenarios!(
+    a_backfill_condition_follows_renames,
+    a_subquery_on_the_outbox_does_not_change_its_meaning,
+    a_column_hold_that_stops_the_stream_names_its_fix,
+);
+
+async fn a_backfill_condition_follows_renames(fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql("ALTER TABLE outbox ADD done boolean").await;
+    for n in 1..=3 {
+        fixture.insert_event(n).await;
+    }
+    fixture.run_sql("UPDATE outbox SET done = true WHERE seq = 2").await;
+    let condition = r#"DONE IS NULL AND "seq" > 1 AND aggregate_id = 'a'"#;
+    fixture.admin_command(&["init", "--existing", "send", "--existing-where", condition]);
+
+    fixture.run_sql("ALTER TABLE outbox RENAME done TO finished").await;
+    fixture.run_sql("ALTER TABLE outbox RENAME seq TO serial_number").await;
+    fixture.insert_event(4).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[3, 4]).await
+}
+
+/// If `done` came to mean the outer row's column, the condition would exclude event 2.
+async fn a_subquery_on_the_outbox_does_not_change_its_meaning(fixture: Fixture) -> ScenarioResult {
+    fixture.insert_event(1).await;
+    fixture.run_sql("ALTER TABLE outbox ADD done boolean; UPDATE outbox SET done = true").await;
+    fixture.insert_event(2).await;
+    let condition = "seq > (SELECT max(seq) FROM public.outbox WHERE done)";
+    fixture.admin_command(&["init", "--existing", "send", "--existing-where", condition]);
+
+    fixture.run_sql("ALTER TABLE outbox RENAME done TO finished").await;
+    let mut relay = Relay::start(&fixture.settings);
+    relay
+        .wait_status("the fix", |status| {
+            status["monitor"]["gaps"][0]["fix"].to_string().contains(condition)
+        })
+        .await;
+    fixture.run_sql("ALTER TABLE outbox RENAME finished TO done").await;
+    expect_first_deliveries(&relay, &[2]).await
+}
+
+async fn a_column_hold_that_stops_the_stream_names_its_fix(mut fixture: Fixture) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(UNPUBLISH_OUTBOX).await;
+    fixture.insert_event(1).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    fixture.insert_event(2).await;
+    fixture.run_sql("ALTER TABLE outbox DROP COLUMN type").await;
+
+    let mut relay = Relay::start(&fixture.settings);
+    let status = relay
+        .wait_status("the cause", |status| status["reason"].to_string().contains("all tables wait"))
+        .await;
+    let spans = code_spans(status["fix"].as_str().or(status["reason"].as_str()).unwrap());
+    let setting = spans.iter().find(|span| span.starts_with("former_columns: ")).unwrap();
+
+    let mut table: Value = serde_saphyr::from_str(setting).unwrap();
+    table["table"] = json!("public.outbox");
+    fixture.set_source_option("tables", json!([table]));
+    relay.reload(&fixture.settings);
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
