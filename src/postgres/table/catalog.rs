@@ -366,6 +366,22 @@ impl TableDescription {
         CurrentColumns {
             by_number: self.columns.iter().map(numbered).collect(),
             unpublished: self.columns.iter().filter(is_unpublished).map(|it| it.number).collect(),
+            always_written: self
+                .columns
+                .iter()
+                .filter(|it| it.is_always_written())
+                .map(|it| it.number)
+                .collect(),
+            fast_defaults: self
+                .columns
+                .iter()
+                .filter_map(|it| Some((it.number, it.fast_default.clone()?)))
+                .collect(),
+            altered_by_xid: self
+                .columns
+                .iter()
+                .filter_map(|it| Some((it.number, it.altered_by_xid?)))
+                .collect(),
             last_number: self.last_column_number,
             has_children: self.members.len() > 1,
             next_xid: self.next_xid,

@@ -46,6 +46,10 @@ pub(super) struct TableColumn {
     pub(super) is_custom: bool,
     /// The default expression. It is `nextval()` for an identity column.
     default: Option<String>,
+    /// The text of `attmissingval`, which is the column's value in the rows that are older than it.
+    pub(super) fast_default: Option<String>,
+    /// The transaction that added the column or last altered it.
+    pub(super) altered_by_xid: Option<u32>,
     /// `pg_type.typcategory`.
     pub(super) category: char,
     /// The type modifier (`atttypmod`), which encodes a length or precision.
@@ -69,6 +73,11 @@ impl TableColumn {
             default: if self.is_computed { None } else { default },
             labels: self.labels.clone(),
         }
+    }
+
+    /// Whether every row must have been given a value explicitly, by the application or by a migration.
+    pub(super) fn is_always_written(&self) -> bool {
+        !self.is_nullable && self.default.is_none() && self.fast_default.is_none()
     }
 
     pub(super) fn is_generated(&self) -> bool {

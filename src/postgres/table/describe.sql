@@ -59,6 +59,11 @@ SELECT class.oid::bigint, wanted.is_configured,
                        UNION ALL SELECT own.typbasetype, own.typtypmod FROM base JOIN pg_type AS own ON own.oid = base.next)
                    SELECT nullif(max(typtypmod), -1) FROM base) END,
                'is_computed', attidentity <> '' OR attgenerated <> '',
+               'altered_by_xid', pg_attribute.xmin::text::bigint,
+               -- A partitioned table has no rows, so only its partitions record this value.
+               'fast_default', CASE WHEN atthasmissing THEN array_to_string(attmissingval, '') WHEN class.relkind = 'p' THEN (
+                   SELECT array_to_string(own.attmissingval, '') FROM pg_attribute AS own
+                   WHERE own.attrelid = ANY (tree.members) AND own.attname = pg_attribute.attname AND own.atthasmissing LIMIT 1) END,
                'labels', CASE WHEN type.typtype = 'e' THEN ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = type.oid ORDER BY enumsortorder) END,
                -- pgoutput reports the base type of a domain.
                'type_oid', CASE WHEN type.typtype <> 'd' THEN type.oid::bigint ELSE (

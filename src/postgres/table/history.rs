@@ -9,6 +9,7 @@
 //! | `used` | Lists the column names that the configuration refers to |
 //! | `numbering` | Finds the numbers of a streamed or parked row's columns, of which only the names are known |
 //! | `binding` | Finds the row's column for each configured name, or the reason to hold the row |
+//! | `lost_values` | Finds the table's rows whose values a migration has not copied to a replacement column |
 //! | `advice` | Words those reasons and their fixes |
 //! | `stored` | Reads the stored histories |
 
@@ -16,7 +17,9 @@ mod used;
 mod numbering;
 mod advice;
 mod binding;
+mod lost_values;
 mod stored;
+mod replaced;
 #[cfg(test)]
 mod tests;
 
@@ -25,10 +28,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::binding::ColumnResolver;
+pub(super) use self::lost_values::TableRow;
 pub(super) use self::stored::StoredHistories;
 use self::used::UsedName;
 use crate::config::FormerColumns;
-use crate::outbox::Column;
+use crate::outbox::{Column, Role};
 
 /// Rows have 32-bit transaction IDs, which can be compared only within a limited distance.
 const MAX_COMPARABLE_XID_AGE: u64 = 1 << 30;
@@ -56,6 +60,9 @@ pub struct ColumnHistory {
     /// In an older row, their NULL may stand for a value that the migration has not copied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     replaced_at: BTreeMap<i16, u64>,
+    /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    displaced: BTreeMap<i16, Vec<i16>>,
     /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -77,6 +84,12 @@ pub(super) struct CurrentColumns {
     pub(super) by_number: BTreeMap<i16, Column>,
     /// The columns that streamed rows may lack: the generated ones, and those outside the publication's column list.
     pub(super) unpublished: Vec<i16>,
+    /// The `NOT NULL` columns without a default, in which every row was given its value explicitly.
+    pub(super) always_written: Vec<i16>,
+    /// The value that `ADD COLUMN … DEFAULT` has given to the rows that are older than each column.
+    pub(super) fast_defaults: BTreeMap<i16, String>,
+    /// The transaction that added each column or last altered it.
+    pub(super) altered_by_xid: BTreeMap<i16, u32>,
     /// The highest number that the table has ever assigned.
     pub(super) last_number: i16,
     /// Whether the table has partitions or inheritance children, whose columns can be in another order.
@@ -157,7 +170,10 @@ impl ColumnHistory {
                 Some(number) if is_decided || !self.is_ambiguous(name, number, current, used) => {
                     Some(number)
                 }
-                _ => self.previous_column(name, current),
+                Some(_) => self.previous_column(name, current),
+                None => self
+                    .reassigned_column(name, current, former_columns)
+                    .or_else(|| self.previous_column(name, current)),
             };
             if let Some(number) = number {
                 next.uses.insert(name.clone(), number);
@@ -171,7 +187,65 @@ impl ColumnHistory {
         next.former_uses.retain(|name, _| !next.uses.contains_key(name));
 
         next.record_replacements(self, current);
+        next.record_displacements(self, current, used);
         next
+    }
+
+    /// Returns the successor that `former_columns` declares for `name`, if the column of `name` has taken another column's configured
+    /// name. Following that rename would bind both names to one column.
+    fn reassigned_column(
+        &self,
+        name: &str,
+        current: &CurrentColumns,
+        former_columns: &FormerColumns,
+    ) -> Option<i16> {
+        let number = self.uses.get(name)?;
+        let previous_owner = self.uses.get(current.name_of(*number)?)?;
+        let successor = current.name_of(*previous_owner)?;
+        let is_declared = former_columns.get(successor)?.as_deref() == Some(name);
+        is_declared.then_some(*previous_owner)
+    }
+
+    /// Records the columns that have taken over from one that still exists, either under its name or as a new part of the key.
+    fn record_displacements(
+        &mut self,
+        previous: &Self,
+        current: &CurrentColumns,
+        used: &[UsedName],
+    ) {
+        let in_events: Vec<(&UsedName, i16)> = used
+            .iter()
+            .filter(|used| used.purpose.affects_events())
+            .filter_map(|used| Some((used, *self.uses.get(&used.name)?)))
+            .collect();
+        let is_retired = |old: &i16| {
+            current.contains(*old)
+                && previous.event_columns.contains_key(old)
+                && in_events.iter().all(|(_, number)| number != old)
+        };
+        for &(used, number) in &in_events {
+            // A switch to a column that the table has always had is a choice of another key, unless it is declared as a replacement.
+            let may_be_replacement =
+                self.was_added(number) || self.former_columns.contains_key(&used.name);
+            let is_new_in_key = used.is_in_key && !previous.event_columns.contains_key(&number);
+            let mut displaced: Vec<i16> = match previous.uses.get(&used.name) {
+                Some(old) if *old != number => vec![*old],
+                _ if is_new_in_key && may_be_replacement => {
+                    previous.uses.values().copied().collect()
+                }
+                _ => continue,
+            };
+            displaced.retain(is_retired);
+            if !displaced.is_empty() {
+                self.displaced.insert(number, displaced);
+                self.replaced_at.insert(number, current.next_xid);
+            }
+        }
+    }
+
+    /// Returns the columns that the column `number` has displaced. They may have been dropped since.
+    fn displaced_by(&self, number: i16) -> &[i16] {
+        self.displaced.get(&number).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Records the columns that have taken over from another since the `previous` observation.
@@ -227,7 +301,10 @@ impl ColumnHistory {
     /// is a plain replacement, as when a migration builds a `bigint` ID beside the old one and then gives it the old name.
     ///
     /// The name is ambiguous if the previous column still exists, and events already use `new` for something else, or two columns of
-    /// one type have swapped names, or a fresh column has taken the name after the relay had followed the rename.
+    /// one type have swapped names, or a fresh column has taken the name.
+    ///
+    /// A replacement that was built and renamed between two observations looks fresh too. It is accepted if it is the ID, or if every
+    /// row has been given a value for it.
     fn is_ambiguous(
         &self,
         name: &str,
@@ -245,7 +322,10 @@ impl ColumnHistory {
             self.has_had_name(new, name_of_old) && current.type_of(old) == current.type_of(new);
         let was_following_rename = self.latest_name(old) != Some(name);
         let has_had_no_other_name = self.names.get(&new).is_none_or(|names| *names == [name]);
-        has_another_use || are_names_swapped || (was_following_rename && has_had_no_other_name)
+        let is_id = used.iter().any(|it| it.name == name && it.role == Some(Role::Id));
+        let may_be_unrelated =
+            was_following_rename || !(is_id || current.always_written.contains(&new));
+        has_another_use || are_names_swapped || (has_had_no_other_name && may_be_unrelated)
     }
 
     fn has_had_name(&self, number: i16, name: &str) -> bool {
@@ -304,6 +384,13 @@ impl ColumnHistory {
                 .replaced_at
                 .keys()
                 .map(|old| (renumber(old), current.next_xid))
+                .collect(),
+            displaced: self
+                .displaced
+                .iter()
+                .map(|(number, displaced)| {
+                    (renumber(number), displaced.iter().map(renumber).collect())
+                })
                 .collect(),
             former_columns: self.former_columns.clone(),
         }

@@ -19,6 +19,7 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::column::{TableColumn, ValueLength};
+use super::history::TableRow;
 use super::{ServerRun, Table};
 use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
@@ -40,13 +41,14 @@ const FIRST_VALUE_INDEX: usize = 2;
 
 // A result row of `page_sql` has this layout, where n is the table's number of columns:
 //
-//   0      1               2 to n + 1   n + 2           n + 3            n + 4
-//   place  transaction ID  the values   their lengths   selected count   identity
+//   0      1               2 to n + 1   n + 2           n + 3            n + 4      n + 5
+//   place  transaction ID  the values   their lengths   selected count   identity   xmin
 //
-// These are the offsets from n of the last three columns.
+// These are the offsets from n of the last four columns.
 const VALUE_LENGTHS_OFFSET: usize = 2;
 const SELECTED_COUNT_OFFSET: usize = 3;
 const IDENTITY_OFFSET: usize = 4;
+const XMIN_OFFSET: usize = 5;
 
 /// The query for one page.
 #[derive(Debug)]
@@ -148,6 +150,7 @@ impl PageQuery {
 
         // Rows are converted while the server sends the next ones. The checks come last.
         let mut page = RowPage::default();
+        let mut xmins: Vec<Option<u32>> = Vec::new();
         let mut checks = None;
         let mut all_rows_parsed = true;
         let on_row = |row: &SimpleQueryRow| {
@@ -161,6 +164,8 @@ impl PageQuery {
                 page.selected_count =
                     selected_count.and_then(|count| count.parse().ok()).unwrap_or(0);
                 page.rows.push(polled);
+                let xmin = row.get(table.columns.len() + XMIN_OFFSET);
+                xmins.push(xmin.and_then(|it| it.parse().ok()));
             } else {
                 all_rows_parsed = false;
             }
@@ -182,7 +187,11 @@ impl PageQuery {
             if let Some(hold) = &table.shape.bindings.hold {
                 return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
             }
-            let rows = page.rows.iter().map(|row| (row.xid, &row.event.tuple));
+            let rows = page.rows.iter().zip(xmins).map(|(row, xmin)| TableRow {
+                xid: row.xid,
+                xmin,
+                tuple: &row.event.tuple,
+            });
             table
                 .resolver
                 .check_for_lost_values(rows)
@@ -202,7 +211,7 @@ pub fn select_rows_sql(table: &Table, place: &str, identity: Option<&str>) -> St
         format!("coalesce({}::xid, xmin)", escape_identifier(xid))
     });
     format!(
-        "SELECT {place} AS place, {writer} AS writer, {} AS identity, {} FROM {}",
+        "SELECT {place} AS place, {writer} AS writer, {} AS identity, xmin AS last_writer, {} FROM {}",
         identity.unwrap_or("NULL::text"),
         columns.join(", "),
         table.name.sql()
@@ -285,7 +294,7 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
          ), stored AS (
              SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
          ), texts AS (
-             SELECT place, writer, identity, {texts} FROM stored
+             SELECT place, writer, identity, last_writer, {texts} FROM stored
              WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
              OFFSET 0
          ), sized AS (
@@ -296,7 +305,7 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
          SELECT place, writer, {values},
                 CASE WHEN size > {max_event_bytes} THEN ARRAY[{lengths}]::text END,
                 (SELECT count(*) FROM found),
-                identity
+                identity, last_writer
          FROM summed
          WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
          ORDER BY place",

@@ -1,6 +1,7 @@
 //! Words the problems that a migration can cause for a configured column. Each fix has the table's complete `former_columns`
 //! setting, so that an operator can paste it and needs only one reload.
 
+use super::lost_values::Replacement;
 use super::used::{Purpose, UsedName};
 use crate::config::{FormerColumns, TableConfig};
 use crate::outbox::ColumnHold;
@@ -19,7 +20,8 @@ pub(super) enum ColumnProblem<'a> {
     /// The table has never had the column. `predecessor` is a column that the configuration used before.
     Unknown { predecessor: Option<&'a str> },
     /// The name has passed to another column, and the previous one is called `other_name`.
-    Ambiguous { other_name: &'a str },
+    /// `swapped_with` is the configured name that means the name's new column, and that no column has any more.
+    Ambiguous { other_name: &'a str, swapped_with: Option<&'a str> },
 }
 
 /// Describes the first of `problems`, and proposes a setting that resolves all of them. Returns `None` if there are none.
@@ -30,10 +32,18 @@ pub(super) fn hold(
     let (UsedName { name, purpose, .. }, problem) = problems.first()?;
     let table = TableName::from(config);
     let mut proposal = config.former_columns.clone();
+    let mut assumptions = String::new();
     for (used, problem) in problems {
         propose(&mut proposal, &used.name, *problem);
+        if let ColumnProblem::Ambiguous { other_name, swapped_with: Some(swapped) } = *problem {
+            proposal.insert(other_name.to_owned(), Some(swapped.to_owned()));
+            assumptions += &format!(
+                " (this reads `{swapped}` from `{other_name}`; omit that entry to read it from `{}`)",
+                used.name
+            );
+        }
     }
-    let apply = apply_setting(config, &proposal);
+    let apply = format!("{}{assumptions}", apply_setting(config, &proposal));
     let or_null = match purpose {
         Purpose::Required => String::new(),
         _ => format!("; to send NULL instead, use the entry `{}: null`", yaml_name(name)),
@@ -47,7 +57,7 @@ pub(super) fn hold(
         ColumnProblem::NotInRow { .. } => {
             format!("older rows of table `{table}` have no column `{name}`")
         }
-        ColumnProblem::Ambiguous { other_name } => format!(
+        ColumnProblem::Ambiguous { other_name, .. } => format!(
             "column `{name}` of table `{table}` is ambiguous: it was renamed to `{other_name}`, and another column took its name"
         ),
     };
@@ -59,7 +69,7 @@ pub(super) fn hold(
         | ColumnProblem::Unknown { predecessor: Some(old) } => {
             format!("if `{name}` replaces `{old}`, {apply}{or_null}")
         }
-        ColumnProblem::Ambiguous { other_name } => format!(
+        ColumnProblem::Ambiguous { other_name, .. } => format!(
             "if this value is in `{name}`, also in the older rows, {apply}; if it is now in `{other_name}`, \
              use that name in the configuration, with the entry `{}: {}` in `former_columns`",
             yaml_name(other_name),
@@ -123,18 +133,41 @@ pub(super) fn accepts_null(former_columns: &FormerColumns, name: &str) -> bool {
     former_columns.get(end_of_chain(former_columns, name)) == Some(&None)
 }
 
-/// Describes rows that have NULL in the column `name`, because they were written to a column that it has replaced.
-pub(super) fn lost_values(config: &TableConfig, name: &str, all_affected: &[&str]) -> Failure {
+/// Describes rows that have a placeholder in the `affected` columns. Returns `None` if there are no such columns.
+pub(super) fn lost_values(config: &TableConfig, affected: &[Replacement<'_>]) -> Option<Failure> {
+    let Replacement { name, fast_default, .. } = affected.first()?;
     let mut proposal = config.former_columns.clone();
-    for affected in all_affected {
-        propose(&mut proposal, affected, ColumnProblem::NotInRow { predecessor: None });
+    for column in affected {
+        propose(&mut proposal, column.name, ColumnProblem::NotInRow { predecessor: None });
     }
     let table = TableName::from(config);
+    let (placeholder, warning) = match fast_default {
+        Some(default) => (
+            format!("NULL or the default `{default}`"),
+            " (events whose key has changed are not kept in order)",
+        ),
+        None => ("NULL".to_owned(), NULL_KEY_WARNING),
+    };
+    let message = format!(
+        "older rows of table `{table}` have {placeholder} in `{name}`, which replaces an earlier column"
+    );
+    let apply = apply_setting(config, &proposal);
+    let fix = format!(
+        "fill in `{name}` in those rows; or to send them with {placeholder}, {apply}{warning}"
+    );
+    Some(Failure::fixable(message).fix(fix))
+}
+
+/// Describes a configured name that has passed to a replacement, while its previous column remains as `other_name`.
+pub(super) fn displaced_column(config: &TableConfig, name: &str, other_name: &str) -> Failure {
+    let mut proposal = config.former_columns.clone();
+    proposal.insert(name.to_owned(), Some(name.to_owned()));
+    let table = TableName::from(config);
     Failure::fixable(format!(
-        "older rows of table `{table}` have NULL in `{name}`, which replaces an earlier column"
+        "column `{name}` of table `{table}` was renamed to `{other_name}`, and events now use the column that took its name"
     ))
     .fix(format!(
-        "fill in `{name}` in those rows; or to send them with NULL, {}{NULL_KEY_WARNING}",
+        "if that is intended, drop `{other_name}`, or {}; otherwise use `{other_name}` in the configuration",
         apply_setting(config, &proposal)
     ))
 }

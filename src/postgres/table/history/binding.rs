@@ -9,10 +9,11 @@
 use std::sync::Arc;
 
 use super::advice::{self, ColumnProblem};
+use super::lost_values::{Replacement, TableRow};
 use super::used::{DETECTED_COLUMNS, Purpose, UsedName, used_names};
 use super::{ColumnHistory, CurrentColumns, numbering};
 use crate::config::{PostgresConfig, TableConfig};
-use crate::outbox::{Binding, Column, ColumnBindings, Role, Shape, Tuple, Value};
+use crate::outbox::{Binding, Column, ColumnBindings, Role, Shape};
 use crate::primitives::failure::Failure;
 
 /// Relates one table's configuration to its current and earlier columns.
@@ -27,6 +28,24 @@ pub struct ColumnResolver {
     expands_payload: bool,
     /// The history, including the observation of `current`.
     history: Arc<ColumnHistory>,
+}
+
+/// A configured column that a row lacks.
+#[derive(Clone, Copy)]
+struct MissingColumn {
+    purpose: Purpose,
+    origin: Origin,
+}
+
+/// How a missing column came into the table.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// The table has never had the column.
+    NeverExisted,
+    /// The column with this number was added, and may have no predecessor.
+    Added(i16),
+    /// The column with this number is part of a replacement, so it certainly had a predecessor.
+    Replacement(i16),
 }
 
 /// The columns of a row, with the numbers that each of them can have.
@@ -132,7 +151,7 @@ impl ColumnResolver {
         Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold })
     }
 
-    /// Returns a warning for each name that the configuration should update.
+    /// Returns a warning for each name that the configuration should update or confirm.
     pub fn outdated_names(&self) -> Vec<Failure> {
         let mut warnings = Vec::new();
         for used in &self.used {
@@ -154,43 +173,73 @@ impl ColumnResolver {
                     self.matches_pattern,
                 ));
             }
+            if let Some(other_name) = self.unconfirmed_displacement(used) {
+                warnings.push(advice::displaced_column(&self.config, name, other_name));
+            }
         }
         warnings
     }
 
-    /// Fails if a row that was read from the table has NULL where a migration has dropped its value. Each of `rows` comes with the
-    /// ID of the transaction that wrote it.
-    pub fn check_for_lost_values<'a>(
+    /// Returns today's name of the column that lost a configured name to a replacement, unless `former_columns` has an entry for that.
+    fn unconfirmed_displacement(&self, used: &UsedName) -> Option<&str> {
+        if !used.purpose.affects_events() || self.config.former_columns.contains_key(&used.name) {
+            return None;
+        }
+        let displaced = self.history.displaced_by(self.current.number_of(&used.name)?);
+        let old = displaced.iter().find(|old| self.history.has_had_name(**old, &used.name))?;
+        self.current.name_of(*old)
+    }
+
+    /// Fails if a row that was read from the table lacks a value that a migration has not copied to a replacement column. A row can
+    /// be given as the ID of the transaction that wrote it and its tuple.
+    pub fn check_for_lost_values<'a, Row: Into<TableRow<'a>>>(
         &self,
-        rows: impl Iterator<Item = (u32, &'a Tuple)> + Clone,
+        rows: impl Iterator<Item = Row> + Clone,
     ) -> Result<(), Failure> {
-        let mut affected = Vec::new();
-        for (number, dropped_at) in &self.history.replaced_at {
-            let row = self.current_row();
-            let Some((index, name)) =
-                row.index_of_number(*number).zip(self.current.name_of(*number))
-            else {
-                continue;
-            };
-            let is_in_event = self
-                .used
+        let rows = rows.map(Into::<TableRow<'a>>::into);
+        let affected: Vec<Replacement<'_>> = self
+            .history
+            .replaced_at
+            .iter()
+            .filter_map(|(number, replaced_at)| self.replacement(*number, *replaced_at))
+            .filter(|replacement| replacement.has_lost_value(rows.clone()))
+            .collect();
+        advice::lost_values(&self.config, &affected).map_or(Ok(()), Err)
+    }
+
+    /// Describes the replacement column `number`, unless no event uses it or `former_columns` accepts its placeholders.
+    fn replacement(&self, number: i16, replaced_at: u64) -> Option<Replacement<'_>> {
+        let row = self.current_row();
+        let index = row.index_of_number(number)?;
+        let name = self.current.name_of(number)?;
+        let uses: Vec<&UsedName> = self
+            .used
+            .iter()
+            .filter(|used| used.purpose.affects_events() && self.find(&row, used) == Some(index))
+            .collect();
+        if uses.is_empty() || advice::accepts_null(&self.config.former_columns, name) {
+            return None;
+        }
+
+        let is_in_key = uses.iter().any(|used| used.is_in_key);
+        let displaced = self.history.displaced_by(number);
+        let displaced_indexes: Option<Vec<usize>> =
+            displaced.iter().map(|old| row.index_of_number(*old)).collect();
+        // The application may have followed the old key column to its new name, in which case new rows lack the key too.
+        let affects_new_rows = is_in_key
+            && displaced
                 .iter()
-                .any(|used| used.purpose.affects_events() && self.find(&row, used) == Some(index));
-            // Transaction IDs wrap around, so the sign of their difference says which is older.
-            let precedes_drop = |xid: u32| xid.wrapping_sub(*dropped_at as u32).cast_signed() < 0;
-            if is_in_event
-                && !advice::accepts_null(&self.config.former_columns, name)
-                && rows.clone().any(|(xid, tuple)| {
-                    precedes_drop(xid) && tuple.value(index) == Some(Value::Null)
-                })
-            {
-                affected.push(name);
-            }
-        }
-        match affected.first() {
-            Some(name) => Err(advice::lost_values(&self.config, name, &affected)),
-            None => Ok(()),
-        }
+                .any(|old| self.current.contains(*old) && self.history.has_had_name(*old, name));
+        let fast_default = self.current.fast_defaults.get(&number).map(String::as_str);
+        Some(Replacement {
+            name,
+            index,
+            displaced_indexes: displaced_indexes.filter(|indexes| !indexes.is_empty()),
+            trusted_from_xid: (!affects_new_rows).then_some(replaced_at as u32),
+            // Outside the key, a default is a value that the migration has chosen for the older rows, and reorders nothing.
+            fast_default: if is_in_key { fast_default } else { None },
+            migration_xid: self.current.altered_by_xid.get(&number).copied(),
+        })
     }
 
     fn current_row(&self) -> NumberedRow<'_> {
@@ -282,6 +331,10 @@ impl ColumnResolver {
     fn follow(&self, row: &NumberedRow<'_>, name: &str) -> Option<usize> {
         let by_name = row.index_of_name(name);
         let Some(number) = self.history.ever_used_column(name) else { return by_name };
+        // A row from before a rename has the value under the name that was configured then, even if a swap has moved that name since.
+        let by_name = by_name.or_else(|| {
+            row.names.iter().position(|it| self.history.ever_used_column(it) == Some(number))
+        });
         let by_number = row.index_of_number(number);
         let was_in_use =
             row.possible_names(number).any(|it| self.history.ever_used_column(it) == Some(number));
@@ -312,9 +365,10 @@ impl ColumnResolver {
                 }
                 continue;
             };
-            let is_essential = used.purpose >= Purpose::OrderingKey;
+            let is_essential = used.purpose.is_essential();
             if let Some(other_name) = self.competing_name(row, &used.name, number) {
-                problems.push((used, ColumnProblem::Ambiguous { other_name }));
+                let swapped_with = self.swapped_name(&used.name, number);
+                problems.push((used, ColumnProblem::Ambiguous { other_name, swapped_with }));
             } else if binding.is_some() {
                 continue;
             } else if self.find(&self.current_row(), used).is_some() {
@@ -322,13 +376,12 @@ impl ColumnResolver {
                 let is_replaced = !self.current.contains(number)
                     || self.history.replaced_at.contains_key(&number)
                     || self.config.former_columns.contains_key(&used.name);
-                let mut candidates = row.possible_names(number).chain(self.possible_predecessors(
-                    row,
-                    bound,
-                    number,
-                    is_essential,
-                    is_replaced,
-                ));
+                let origin =
+                    if is_replaced { Origin::Replacement(number) } else { Origin::Added(number) };
+                let missing = MissingColumn { purpose: used.purpose, origin };
+                let mut candidates = row
+                    .possible_names(number)
+                    .chain(self.possible_predecessors(row, bound, missing));
                 let predecessor = candidates.find(|it| !proposed.contains(it));
                 proposed.extend(predecessor);
                 if predecessor.is_some() || is_essential {
@@ -358,40 +411,39 @@ impl ColumnResolver {
         if !self.matches_pattern || used.purpose != Purpose::OrderingKey || has_fallback {
             return None;
         }
-        let no_number = 0;
-        let predecessors = self.possible_predecessors(
-            row, bound, no_number, /* is_essential */ true, /* is_replaced */ false,
-        );
+        let missing = MissingColumn { purpose: used.purpose, origin: Origin::NeverExisted };
+        let predecessors = self.possible_predecessors(row, bound, missing);
         Some(ColumnProblem::Unknown { predecessor: predecessors.first().copied() })
     }
 
-    /// Guesses which of the row's columns the column `number` has replaced, with those of its type first. Any guess holds the row.
+    /// Guesses which of the row's columns the `missing` one has replaced, with those of its type first. Any guess holds the row.
     /// A column qualifies if events once used it, no longer do, and it has been dropped. There are two exceptions:
     ///
-    /// - If the value `is_essential`, as the key is, the old column may still exist, because NULL is rarely the right answer.
-    /// - If the column `is_replaced`, so that it certainly had a predecessor, a dropped one may be an intermediate step that was never used.
+    /// - If the value is essential, as the key is, the old column may still exist, because NULL is rarely the right answer.
+    /// - If the column is a replacement, a dropped one may be an intermediate step that was never used.
     fn possible_predecessors<'a>(
         &self,
         row: &NumberedRow<'a>,
         bound: &[Option<Binding>],
-        number: i16,
-        is_essential: bool,
-        is_replaced: bool,
+        missing: MissingColumn,
     ) -> Vec<&'a str> {
         let type_in_events = |number: &i16| self.history.event_columns.get(number);
+        let wanted_type = match missing.origin {
+            Origin::NeverExisted => None,
+            Origin::Added(number) | Origin::Replacement(number) => type_in_events(&number),
+        };
         let qualifies = |candidate: &i16| {
             let was_used = type_in_events(candidate).is_some();
             if self.current.contains(*candidate) {
-                was_used && is_essential
+                was_used && missing.purpose.is_essential()
             } else {
-                was_used || is_replaced
+                was_used || matches!(missing.origin, Origin::Replacement(_))
             }
         };
         let mut found = Vec::new();
         for (index, (name, numbers)) in row.names.iter().zip(&row.candidates).enumerate() {
             if !bound.contains(&Some(Binding::Column(index))) && numbers.iter().any(qualifies) {
-                let has_other_type =
-                    numbers.iter().all(|it| type_in_events(it) != type_in_events(&number));
+                let has_other_type = numbers.iter().all(|it| type_in_events(it) != wanted_type);
                 let was_never_used = numbers.iter().all(|it| type_in_events(it).is_none());
                 // Of the unused columns, the last one is the most likely intermediate step.
                 let position = if was_never_used { usize::MAX - index } else { index };
@@ -418,6 +470,22 @@ impl ColumnResolver {
             self.current.type_of(*number) != self.history.event_columns.get(&dropped).copied()
         });
         found.into_iter().filter_map(|number| self.current.name_of(number))
+    }
+
+    /// Returns the configured name that the ambiguous `name` seems to have been swapped with, if its column `old` was renamed again
+    /// afterwards. A fix that decided only `name` would bind both names to one column.
+    fn swapped_name(&self, name: &str, old: i16) -> Option<&str> {
+        let new = self.current.number_of(name).filter(|new| *new != old)?;
+        let other = self.used.iter().find(|other| {
+            other.purpose.affects_events()
+                && self.history.uses.get(&other.name) == Some(&new)
+                && self.current.number_of(&other.name).is_none()
+        })?;
+        let may_be_swap = self.history.has_had_name(old, &other.name)
+            || self.current.type_of(old) == self.current.type_of(new);
+        // If the name of `old` means another column, its entry in `former_columns` is needed for its own ambiguity.
+        let is_free = self.history.uses.get(self.current.name_of(old)?).is_none_or(|it| *it == old);
+        (may_be_swap && is_free).then_some(other.name.as_str())
     }
 
     /// If `name` could mean either its column `number` or another one, returns the other name of that column.

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{ColumnHistory, ColumnResolver, CurrentColumns};
+use super::{ColumnHistory, ColumnResolver, CurrentColumns, TableRow};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Column, ColumnHold, Tuple, Value, types};
 
@@ -21,6 +21,10 @@ const NULL: &str = "NULL";
 
 const SEED_COUNT: u64 = 100;
 const MAX_MIGRATIONS: usize = 6;
+
+/// These transactions precede the relay's first observation.
+const OLD_XID: u32 = 50;
+const MIGRATION_XID: u32 = 60;
 
 #[derive(Clone, Debug)]
 struct Cell {
@@ -35,6 +39,8 @@ struct Model {
     columns: BTreeMap<i16, Cell>,
     last_number: i16,
     next_xid: u64,
+    always_written: Vec<i16>,
+    fast_defaults: BTreeMap<i16, String>,
     /// The name that the configuration has for each of [`FIELDS`].
     configured_names: [String; 4],
     /// The setting `former_columns` as YAML, including its key.
@@ -51,6 +57,8 @@ impl Model {
             columns: BTreeMap::new(),
             last_number: 0,
             next_xid: 100,
+            always_written: Vec::new(),
+            fast_defaults: BTreeMap::new(),
             configured_names: FIELDS.map(str::to_owned),
             former_columns: "former_columns: {}".to_owned(),
             history: ColumnHistory::default(),
@@ -104,6 +112,22 @@ impl Model {
 
     fn write_row(&self) -> Row {
         self.columns.values().cloned().collect()
+    }
+
+    /// Returns a row of the table with these pairs of a column and its value. The other columns are NULL.
+    fn tuple(&self, values: &[(&str, &'static str)]) -> Tuple {
+        Tuple::from_values(self.columns.values().map(|cell| {
+            let pair = values.iter().find(|(name, _)| *name == cell.name);
+            pair.map_or(Value::Null, |(_, value)| Value::Text(value.as_bytes()))
+        }))
+    }
+
+    /// Observes the table, and returns the fix if a table read refuses an old row with these values.
+    fn fix_for_old_row(&mut self, values: &[(&str, &'static str)]) -> Option<String> {
+        let tuple = self.tuple(values);
+        let failure =
+            self.observe().check_for_lost_values([(OLD_XID, &tuple)].into_iter()).err()?;
+        Some(failure.known_fix().unwrap().to_owned())
     }
 
     /// Configures the current name of each field's column.
@@ -182,6 +206,9 @@ impl Model {
             by_number: self.columns.keys().copied().zip(columns_of(&self.write_row())).collect(),
             last_number: self.last_number,
             next_xid: self.next_xid,
+            always_written: self.always_written.clone(),
+            fast_defaults: self.fast_defaults.clone(),
+            altered_by_xid: self.columns.keys().map(|number| (*number, MIGRATION_XID)).collect(),
             ..CurrentColumns::default()
         }
     }
@@ -298,16 +325,115 @@ fn each_swap_of_two_names_needs_its_own_decision() {
 }
 
 #[test]
-fn a_followed_name_becomes_ambiguous_when_a_new_column_takes_it() {
-    let mut model = Model::new();
-    model.rename("order_id", "job_id");
-    model.observe();
-    model.add("order_id", UNUSED);
-    let row = model.write_row();
-    assert!(model.read(&row).unwrap_err().message.contains("ambiguous"));
+fn one_fix_keeps_swapped_names_apart_after_one_of_them_is_renamed() {
+    for is_swap_observed in [false, true] {
+        let mut model = Model::new();
+        let mut rows = vec![model.write_row()];
+        model.swap("order_id", "tenant");
+        rows.push(model.write_row());
+        if is_swap_observed {
+            model.observe();
+        }
+        model.rename("tenant", "zone");
+        rows.push(model.write_row());
 
+        model.release(&rows[2], "former_columns: {order_id: order_id, zone: tenant}");
+        model.assert_all_resolved(&rows);
+        model.update_configuration();
+        model.assert_all_resolved(&rows);
+    }
+}
+
+#[test]
+fn a_row_from_before_a_decided_swap_survives_a_later_rename() {
+    let mut model = Model::new();
+    let old_row = model.write_row();
+    model.swap("order_id", "tenant");
+    model.release(&old_row, "former_columns: {order_id: order_id, tenant: tenant}");
+    model.observe();
+    model.rename("tenant", "zone");
     model.update_configuration();
-    assert_eq!(model.read(&row), Ok(FIELDS));
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+}
+
+#[test]
+fn a_name_becomes_ambiguous_when_a_new_column_takes_it() {
+    for is_rename_observed in [false, true] {
+        let mut model = Model::new();
+        model.rename("order_id", "job_id");
+        if is_rename_observed {
+            model.observe();
+        }
+        model.add("order_id", UNUSED);
+        let row = model.write_row();
+        assert!(model.read(&row).unwrap_err().message.contains("ambiguous"));
+
+        model.update_configuration();
+        assert_eq!(model.read(&row), Ok(FIELDS));
+    }
+}
+
+#[test]
+fn a_replaced_id_warns_until_the_old_column_is_dropped() {
+    let mut model = Model::new();
+    let old_row = model.write_row();
+    model.rename("id", "old_id");
+    model.add("id", "id");
+    assert_eq!(model.read(&old_row), Ok(FIELDS));
+    assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
+    assert_eq!(model.observe().outdated_names().len(), 1);
+
+    model.drop_column("old_id");
+    assert!(model.observe().outdated_names().is_empty());
+}
+
+#[test]
+fn a_filled_replacement_warns_until_it_is_confirmed() {
+    let mut model = Model::new();
+    model.rename("order_id", "old_order_id");
+    model.add("order_id", "order_id");
+    model.always_written.push(model.last_number);
+    assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
+
+    let warnings = model.observe().outdated_names();
+    model.apply_fix(warnings[0].known_fix().unwrap());
+    assert!(model.observe().outdated_names().is_empty());
+}
+
+#[test]
+fn a_placeholder_in_a_new_key_column_is_compared_with_the_old_column() {
+    let mut model = Model::new();
+    model.add("job_id", "order_id");
+    model.fast_defaults.insert(model.last_number, "none".to_owned());
+    model.configured_names[1] = "job_id".to_owned();
+    assert_eq!(model.fix_for_old_row(&[]), None);
+    assert_eq!(model.fix_for_old_row(&[("order_id", "a"), ("job_id", "a")]), None);
+    assert_eq!(model.fix_for_old_row(&[("order_id", "none"), ("job_id", "none")]), None);
+    assert!(model.fix_for_old_row(&[("order_id", "a")]).is_some());
+    assert!(model.fix_for_old_row(&[("order_id", "a"), ("job_id", "none")]).is_some());
+
+    model.drop_column("order_id");
+    let fix = model.fix_for_old_row(&[("job_id", "none")]).unwrap();
+    model.apply_fix(&fix);
+    assert_eq!(model.fix_for_old_row(&[("job_id", "none")]), None);
+}
+
+#[test]
+fn null_counts_as_copied_only_if_the_migration_wrote_it_along_with_a_value() {
+    let mut model = Model::new();
+    model.replace("tenant", "tenant");
+    let resolver = model.observe();
+    let null = model.tuple(&[]);
+    let filled = model.tuple(&[("tenant", "a")]);
+    let is_accepted = |rows: [(u32, &Tuple); 2]| {
+        let rows = rows.map(|(xmin, tuple)| TableRow { xid: OLD_XID, xmin: Some(xmin), tuple });
+        resolver.check_for_lost_values(rows.into_iter()).is_ok()
+    };
+    let status_mark_xid = MIGRATION_XID + 1;
+    assert!(is_accepted([(MIGRATION_XID, &null), (MIGRATION_XID, &filled)]));
+    assert!(!is_accepted([(MIGRATION_XID, &null), (MIGRATION_XID, &null)]));
+    assert!(!is_accepted([(OLD_XID, &null), (MIGRATION_XID, &filled)]));
+    assert!(!is_accepted([(status_mark_xid, &null), (status_mark_xid, &filled)]));
 }
 
 #[test]
@@ -316,8 +442,8 @@ fn null_in_a_replacement_counts_as_lost_only_in_older_rows() {
     model.replace("tenant", "tenant");
     let resolver = model.observe();
     let tuple = Tuple::from_values(model.columns.values().map(|_| Value::Null));
-    let old_rows = [(50, &tuple)].into_iter();
-    let new_rows = [(150, &tuple)].into_iter();
+    let old_rows = [(OLD_XID, &tuple)].into_iter();
+    let new_rows = [(OLD_XID + 100, &tuple)].into_iter();
     assert!(resolver.check_for_lost_values(new_rows).is_ok());
 
     let failure = resolver.check_for_lost_values(old_rows.clone()).unwrap_err();

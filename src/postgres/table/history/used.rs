@@ -13,6 +13,8 @@ pub(super) struct UsedName {
     pub(super) purpose: Purpose,
     /// The role that the column has, if any.
     pub(super) role: Option<Role>,
+    /// Whether the column is part of the ordering key, even if only by default.
+    pub(super) is_in_key: bool,
 }
 
 /// What a column is used for, in ascending order of how much an event depends on it.
@@ -34,6 +36,11 @@ impl Purpose {
     pub(super) fn affects_events(self) -> bool {
         self >= Self::Content
     }
+
+    /// Whether a row from before the column was added still needs a value for it.
+    pub(super) fn is_essential(self) -> bool {
+        self >= Self::OrderingKey
+    }
 }
 
 /// Returns each used name once, starting with the roles. `shard_column` is the setting `shard.column`, if the relay is sharded.
@@ -50,7 +57,7 @@ pub(super) fn used_names(
         .find(|it| it.name == name)
     {
         Some(listed) => listed.purpose = listed.purpose.max(purpose),
-        None => used.push(UsedName { name: name.to_owned(), purpose, role }),
+        None => used.push(UsedName { name: name.to_owned(), purpose, role, is_in_key: false }),
     };
 
     for role in Role::ALL {
@@ -98,6 +105,12 @@ pub(super) fn used_names(
     }
     for name in config.former_columns.keys().chain(config.former_columns.values().flatten()) {
         add(name, Purpose::Alternative, /* role */ None);
+    }
+
+    let key = config.ordering_key();
+    for listed in &mut used {
+        listed.is_in_key = listed.purpose == Purpose::OrderingKey
+            || listed.role.is_some_and(|role| key.contains(&role.name()));
     }
     used
 }

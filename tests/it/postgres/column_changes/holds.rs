@@ -16,7 +16,10 @@ in_each_mode!(
     swapped_names_hold_again_when_they_are_swapped_back,
     a_reused_name_holds_until_the_operator_chooses_a_column,
 );
-on_postgres!(polling_waits_until_destroyed_values_are_filled_in);
+on_postgres!(
+    polling_waits_until_destroyed_values_are_filled_in,
+    polling_waits_while_older_rows_have_the_default_of_a_new_key
+);
 
 async fn dropped_and_added_columns_need_one_reload(mut fixture: Fixture) {
     let replace_columns = "ALTER TABLE $table ADD job_id text, ADD zone text;
@@ -111,6 +114,21 @@ async fn polling_waits_until_destroyed_values_are_filled_in(server: Server) {
     fixture.migrate("UPDATE $table SET zone = 'area-' || id WHERE zone IS NULL").await;
     fixture.assert_settled().await;
     fixture.finish().await;
+}
+
+async fn polling_waits_while_older_rows_have_the_default_of_a_new_key(server: Server) {
+    let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
+    fixture.start_without_parked_events().await;
+    fixture.begin_deployment().await;
+    let reuse_name = "ALTER TABLE $table RENAME order_id TO old_key;
+                      ALTER TABLE $table ADD order_id text NOT NULL DEFAULT 'none'";
+    fixture.migrate(reuse_name).await;
+    let fix = fixture.end_deployment_with_hold("is ambiguous").await;
+    fixture.apply_fix(&fix).await;
+
+    fixture.wait_for_status("fill in `order_id`").await;
+    fixture.migrate("UPDATE $table SET order_id = old_key WHERE order_id = 'none'").await;
+    fixture.assert_settled().await;
 }
 
 /// Sets the header `area` to null in the records of the migrated tenant.

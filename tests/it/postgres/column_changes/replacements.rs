@@ -5,12 +5,14 @@
 
 use serde_json::json;
 
-use super::fixture::{Fixture, TRACE_HEADER};
+use super::fixture::{Fixture, Mode, TRACE_HEADER, Timing};
+use crate::support::Server;
 
 in_each_mode!(
     an_optional_header_column_is_added_and_renamed_in_one_tenant,
     a_key_and_an_id_are_replaced_without_a_hold,
 );
+on_postgres!(a_copied_null_does_not_suspend_polling);
 
 async fn an_optional_header_column_is_added_and_renamed_in_one_tenant(mut fixture: Fixture) {
     fixture.add_other_tenant().await;
@@ -60,4 +62,20 @@ async fn a_key_and_an_id_are_replaced_without_a_hold(mut fixture: Fixture) {
     fixture.sql.run("ALTER TABLE outbox ADD PRIMARY KEY (id)").await;
     fixture.end_deployment().await;
     fixture.finish().await;
+}
+
+async fn a_copied_null_does_not_suspend_polling(server: Server) {
+    let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
+    fixture.start_without_parked_events().await;
+    fixture.begin_deployment().await;
+    fixture.written_columns.remove("region");
+    fixture.write_events().await;
+
+    let replace_region = "ALTER TABLE $table ADD zone text;
+                          UPDATE $table SET zone = region;
+                          ALTER TABLE $table DROP region;
+                          ALTER TABLE $table RENAME zone TO region";
+    fixture.written_columns.insert("region", "/headers/area");
+    fixture.migrate(replace_region).await;
+    fixture.end_deployment().await;
 }
