@@ -28,6 +28,7 @@ pub(super) use sinks::RowSample;
 
 pub use crate::postgres::preflight::login::check_replication_connection;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
@@ -35,10 +36,11 @@ use crate::net::tls::{expired_certificate_failure, server_config};
 use crate::outbox::Shape;
 use crate::postgres::client::{Settings, SqlSession, SslMode};
 use crate::postgres::preflight::{
-    Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, polling, preflight,
+    COLUMNS_SUBJECT, Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, polling,
+    preflight,
 };
 use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
+use crate::report::finding::{Finding, Level};
 
 /// Runs all checks. Problems are returned as findings, so this fails only if the configuration cannot be used.
 pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
@@ -63,7 +65,26 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
     }
 
     let sink_findings = sinks::check(config, sample).await?;
-    Ok([source_findings, config_findings, sink_findings].concat())
+    let mut findings = [source_findings, config_findings, sink_findings].concat();
+    if matches!(config.source, SourceConfig::Postgres(_)) {
+        report_holds_once(&mut findings);
+    }
+    Ok(findings)
+}
+
+/// Keeps only the first error for each column hold. A hold also obstructs backfills, scheduled events and the sampling of rows.
+/// Those findings are worded differently, but all have the hold's fix, which names its table.
+fn report_holds_once(findings: &mut Vec<Finding>) {
+    let holds =
+        findings.iter().filter(|it| it.subject == COLUMNS_SUBJECT && it.severity == Level::Error);
+    let hold_fixes: HashSet<String> = holds.filter_map(|hold| hold.fix.clone()).collect();
+    let mut reported_fixes = HashSet::new();
+    findings.retain(|finding| match &finding.fix {
+        Some(fix) if hold_fixes.contains(fix) => {
+            finding.severity == Level::Error && reported_fixes.insert(fix.clone())
+        }
+        _ => true,
+    });
 }
 
 /// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.
@@ -105,8 +126,9 @@ async fn check_shard(
     // A starting relay tolerates a column that the table lacks, because the rows that wait in the WAL may still have it. The
     // purpose `Validate` asks whether future rows can be delivered, so it reports such a column as an error.
     let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
-    let must_drain_slot = preflight.must_drain_slot(&config.source);
-    let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
+    let pending_drain = preflight.pending_drain(&config.source);
+    let Preflight { slot, members, is_outside_set, .. } = &preflight;
+    let mut findings = preflight.findings.clone();
     findings.extend(unverified_server_warning(settings));
     // `members` lists the shards of the relay's set. Report those that are not running, and a `reshard` that has not finished. Each
     // `advice` describes one such problem and its fix.
@@ -128,7 +150,7 @@ async fn check_shard(
             SourceMode::Table => {
                 // `Table` is the polling mode. If a trigger notifies the poller of inserts, check that its notifications arrive.
                 findings.extend(polling::check_wakeup_trigger(&context).await);
-                findings.extend(doctor::check_polling_mode(&context, must_drain_slot).await);
+                findings.extend(doctor::check_polling_mode(&context, pending_drain).await);
             }
         }
         findings.extend(doctor::check_any_mode(&context).await);

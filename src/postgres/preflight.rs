@@ -8,6 +8,7 @@
 //! | `recovery` | Replaces an invalidated slot, for `on_slot_lost: recover` |
 //! | `server` | Checks the server's version, that it is a primary, and its replication settings |
 //! | `login` | Tests the replication login, for `check` and before a reload |
+//! | `drain` | Checks that the slot can be drained before a switch to polling |
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
 //! | `large_object` | Warns about payload columns that only refer to large objects |
 //! | `slot` | Checks the slot and the stored state, and decides from them whether and how the relay can start |
@@ -18,6 +19,7 @@ pub mod danger;
 pub mod recovery;
 pub mod server;
 pub mod login;
+pub mod drain;
 pub mod table;
 pub mod large_object;
 mod slot;
@@ -46,6 +48,9 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
+
+/// The subject of the findings about renamed and removed columns. An error with this subject reports a hold.
+pub const COLUMNS_SUBJECT: &str = "columns";
 
 /// The configuration, connection settings and SQL session that every check uses.
 #[derive(Clone, Copy)]
@@ -94,12 +99,13 @@ impl Preflight {
         self.members.get(source.sharding.own_shard).is_some_and(Member::is_pending)
     }
 
-    /// Whether the relay is configured to poll, but must first stream the events that its slot still holds.
-    pub fn must_drain_slot(&self, source: &PostgresConfig) -> bool {
-        let Some(view) = &self.view else { return false };
-        source.mode == SourceMode::Table
-            && view.state.checkpoint.source == Source::Slot
-            && view.has_usable_slot()
+    /// Returns the relay's view if it is configured to poll, but must first stream the events that its slot still holds.
+    pub fn pending_drain(&self, source: &PostgresConfig) -> Option<&RelayView> {
+        self.view.as_ref().filter(|view| {
+            source.mode == SourceMode::Table
+                && view.state.checkpoint.source == Source::Slot
+                && view.has_usable_slot()
+        })
     }
 
     /// Returns the warnings, which do not keep `run` from starting.
@@ -177,7 +183,7 @@ impl Preflight {
         for table in catalog.tables.values() {
             let finding = |failure: &Failure, severity| Finding {
                 severity,
-                ..Finding::from_failure("columns", failure)
+                ..Finding::from_failure(COLUMNS_SUBJECT, failure)
             };
             if let Some(hold) = &table.shape.bindings.hold {
                 self.findings.push(finding(&hold.to_failure(), severity_of_hold));
@@ -267,8 +273,9 @@ pub async fn check_reload(
             }
             report.findings.push(login::check_for_stream(&context).await);
             adapt_fixes_to_provider(&mut report.findings, session).await;
-        } else if report.must_drain_slot(&config.source) {
-            report.findings.push(Box::pin(login::check_for_drain(config, settings)).await);
+        } else if let Some(view) = report.pending_drain(&config.source) {
+            let finding = Box::pin(drain::check(&context, view)).await;
+            report.findings.push(finding);
         }
     }
     report.first_error().map_or(Ok(()), Err)

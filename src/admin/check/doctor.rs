@@ -37,8 +37,9 @@ use std::time::Duration;
 
 use super::with_timeout;
 use crate::postgres::client::Limits;
-use crate::postgres::preflight::{Context, login, polling};
+use crate::postgres::preflight::{Context, drain, login, polling};
 use crate::postgres::replication::slot::SlotInfo;
+use crate::postgres::store::RelayView;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -78,16 +79,17 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
     findings
 }
 
-/// Runs those checks of WAL mode that also apply to a polling relay. `must_drain_slot` says that it has yet to deliver
+/// Runs those checks of WAL mode that also apply to a polling relay. `pending_drain` is its view if it has yet to deliver
 /// the events in the slot from which it used to stream.
 pub(super) async fn check_polling_mode(
     context: &Context<'_>,
-    must_drain_slot: bool,
+    pending_drain: Option<&RelayView>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if must_drain_slot {
-        findings.push(Box::pin(login::check_for_drain(context.config, context.settings)).await);
+    if let Some(view) = pending_drain {
+        findings.push(Box::pin(drain::check(context, view)).await);
     }
+    let must_drain_slot = pending_drain.is_some();
     let slot = None;
     run_check(&mut findings, "failover", failover::check(context, slot)).await;
     run_check(&mut findings, "other slots", abandoned_slots::check(context, must_drain_slot)).await;

@@ -121,10 +121,16 @@ impl ReshardPlan<'_> {
                 continue;
             }
             let name = source.slot.as_deref().unwrap_or_default();
-            if slot::describe(&self.session, name).await?.is_some() {
+            if let Some(found) = slot::describe(&self.session, name).await? {
                 let message = format!("slot `{name}` exists, but does not belong to this relay");
-                let fix =
-                    format!("if it is not needed: `SELECT pg_drop_replication_slot('{name}')`");
+                let fix = match &found.database {
+                    Some(owner) if !found.is_here => format!(
+                        "choose another number of shards, because database `{owner}` uses that slot"
+                    ),
+                    _ => {
+                        format!("if it is not needed: `SELECT pg_drop_replication_slot('{name}')`")
+                    }
+                };
                 return Err(Failure::fixable(message).fix(fix));
             }
         }

@@ -20,8 +20,8 @@ use super::take::Takeover;
 use crate::config::{Config, PostgresConfig, TrialSource};
 use crate::outbox::Position;
 use crate::postgres::client::{self, SqlSession};
+use crate::postgres::preflight::drain::{require_no_messages, undrained_slot_failure};
 use crate::postgres::preflight::{Preflight, login};
-use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::walsender::can_stream_large_transactions;
 use crate::postgres::replication::{Identity, slot};
 use crate::postgres::source::poll::RowMarker;
@@ -354,28 +354,10 @@ async fn drain_until(
     view: &RelayView,
 ) -> Result<WalSnapshot, Failure> {
     let slot = &view.stored.row.slot;
-    let message_prefixes = &view.state.registry.prefixes;
     // The query can also evaluate an SQL condition, which is not needed here.
     let unused_condition = "true";
     let (now, _condition_result) = read_snapshot(session, unused_condition).await?;
-    // Count only the slot's logical messages, and not its row changes.
-    let with_rows = false;
-    if !message_prefixes.is_empty()
-        && slot::count_events(session, &config.source, message_prefixes, with_rows).await? > 0
-    {
-        return Err(undrained_slot_failure(
-            slot,
-            Failure::fixable("it has undelivered logical messages"),
-        ));
-    }
+    require_no_messages(session, &config.source, view).await?;
     info!(slot, until = %now.wal_end, "draining the slot before the switch to polling");
     Ok(now)
-}
-
-fn undrained_slot_failure(slot: &str, why: Failure) -> Failure {
-    Failure::fixable(format!("slot `{slot}` must be drained before the switch to polling")).cause(why).fix(format!(
-        "run the relay with its previous configuration until it is drained; then, or to give up the slot's logical messages and \
-         deleted rows, run `SELECT pg_drop_replication_slot({})` and start it with `mode: table`",
-        literal(slot)
-    ))
 }

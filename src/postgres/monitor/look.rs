@@ -95,6 +95,7 @@ SELECT json_build_object(
     'oldest_other_slot', (SELECT json_build_array(slot_name, restart_lsn) FROM slot
         WHERE wal_status <> 'lost' AND restart_lsn IS NOT NULL AND slot_name IS DISTINCT FROM $1::text::name
         ORDER BY restart_lsn LIMIT 1),
+    'foreign_slots', ARRAY(SELECT slot_name FROM slot WHERE database <> current_database()),
     'archiver', (SELECT json_build_object(
             'file', CASE WHEN has_failed THEN last_failed_wal ELSE last_archived_wal END,
             'has_failed', has_failed,
@@ -113,6 +114,14 @@ SELECT json_build_object(
             greatest(wal.at, flush_lsn) - flush_lsn AS flush_lag_bytes,
             replication.sync_state,
             activity.wait_event,
+            (SELECT coalesce(json_agg(json_build_object(
+                        'slot', listed.captures[1],
+                        'lag_bytes', greatest(wal.at, standby.restart_lsn) - standby.restart_lsn) ORDER BY listed.place), '[]')
+                FROM regexp_matches(lower(current_setting('synchronized_standby_slots', true)), '[a-z0-9_]+', 'g')
+                    WITH ORDINALITY AS listed (captures, place)
+                LEFT JOIN slot AS standby
+                    ON standby.slot_name = listed.captures[1]::name AND standby.slot_type = 'physical' AND standby.active
+            ) AS synchronized_standbys,
             $is_busy$ IS TRUE AS is_busy
         FROM wal, slot
         LEFT JOIN pg_stat_replication AS replication ON replication.pid = slot.active_pid

@@ -105,6 +105,9 @@ pub struct SlotReport {
     /// The cause of the growth that `seconds_to_full_disk` forecasts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_filled_by: Option<WalHolder>,
+    /// The names of the slots that belong to other databases of the server.
+    #[serde(default, skip_serializing)]
+    pub foreign_slots: Vec<String>,
     /// The forecast time until the parking table reaches its limit. It is set only during an outage in which parking
     /// lets the slot advance.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -258,6 +261,17 @@ pub struct Walsender {
     /// For how long it has been decoding without sending anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub busy_seconds: Option<f64>,
+    /// The standbys that must receive WAL before the walsender sends it.
+    #[serde(skip_serializing)]
+    pub synchronized_standbys: Vec<SynchronizedStandby>,
+}
+
+/// An entry of `synchronized_standby_slots`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct SynchronizedStandby {
+    pub slot: String,
+    /// WAL bytes that the standby has not confirmed. `None` if the slot is missing or invalid, or has no standby connected.
+    pub lag_bytes: Option<u64>,
 }
 
 /// An open transaction that keeps a slot from advancing.

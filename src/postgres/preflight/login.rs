@@ -72,7 +72,7 @@ pub async fn check_for_stream(context: &Context<'_>) -> Finding {
     login_finding(context, outcome)
 }
 
-/// Checks that a relay that is configured to poll can first drain its slot. Unlike polling, that does not work through a pooler.
+/// Checks that a relay that is configured to poll can log in to drain its slot. Unlike polling, that does not work through a pooler.
 pub async fn check_for_drain(config: &Config<PostgresConfig>, settings: &Settings) -> Finding {
     let direct = Settings { may_be_pooled: false, ..settings.clone() };
     let mut finding = match client::connect(&direct, "pgoutbox check").await {

@@ -164,11 +164,17 @@ pub async fn check_replication_settings(
     if slot.is_some_and(|slot| slot.failover) {
         let synchronized_standby_slots: &str = row.get(7);
         let names = parse_identifier_list(synchronized_standby_slots);
+        let mut listed_slots = Vec::new();
+        let mut connected_names = Vec::new();
         for name in &names {
             let found = slot::describe(session, name).await?;
-            let others: Vec<&str> =
-                names.iter().filter(|it| *it != name).map(String::as_str).collect();
-            findings.extend(check_standby_slot(name, found.as_ref(), &others.join(", ")));
+            if found.as_ref().is_some_and(|slot| slot.holder.is_some()) {
+                connected_names.push(name.as_str());
+            }
+            listed_slots.push((name, found));
+        }
+        for (name, found) in listed_slots {
+            findings.extend(check_standby_slot(name, found.as_ref(), &connected_names.join(", ")));
         }
     }
     Ok(findings)
@@ -215,7 +221,7 @@ fn check_synchronous_standby_names(setting: &str, application_name: &str) -> Opt
 }
 
 /// Returns an error if the slot `name` from `synchronized_standby_slots` is missing or inactive. The server streams from a
-/// failover slot only what that standby has received. `others` is the setting without `name`, for the fix.
+/// failover slot only what that standby has received. `others` lists the slots whose standbys are connected, for the fix.
 fn check_standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
     let (problem, class) = match found {
         None => ("does not exist", FailureClass::Fixable),

@@ -128,7 +128,11 @@ pub async fn decide_start(
     let source = &context.config.source;
     let decision = store::decide_start(context.session, source, view, found.is_some()).await?;
     let start_failure = match &decision {
-        Decision::NotInitialized(failure) | Decision::Stop(failure) => Some(failure.clone()),
+        Decision::NotInitialized(failure) => Some(failure.clone()),
+        // The fix of `failure` is a recovery, which is impossible while another database has the slot's name.
+        Decision::Stop(failure) => found
+            .and_then(|slot| foreign_slot_failure(name, slot, &context.settings.dbname))
+            .or_else(|| Some(failure.clone())),
         // The relay replaces the slot after its backfill, so it does not matter whether the slot is lost.
         Decision::RunFromTables => {
             found.and_then(|slot| slot_incompatibility(name, slot, &context.settings.dbname))
@@ -212,14 +216,12 @@ async fn unusable_slot_failure(
 
 /// Returns a failure unless the slot is a persistent pgoutput slot of `database`, without two-phase decoding.
 pub fn slot_incompatibility(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
-    let problem = match (&slot.plugin, &slot.database) {
-        (None, _) => "is a physical slot".to_owned(),
-        (Some(plugin), _) if plugin != PLUGIN => {
-            format!("uses the plugin `{plugin}`, not `{PLUGIN}`")
-        }
-        (_, Some(theirs)) if theirs != database => {
-            format!("belongs to the database `{theirs}`, not to `{database}`")
-        }
+    if let Some(failure) = foreign_slot_failure(name, slot, database) {
+        return Some(failure);
+    }
+    let problem = match &slot.plugin {
+        None => "is a physical slot".to_owned(),
+        Some(plugin) if plugin != PLUGIN => format!("uses the plugin `{plugin}`, not `{PLUGIN}`"),
         _ if slot.temporary => "is a temporary slot".to_owned(),
         _ if slot.two_phase => "has two-phase decoding enabled (two_phase)".to_owned(),
         _ => return None,
@@ -228,6 +230,17 @@ pub fn slot_incompatibility(name: &str, slot: &SlotInfo, database: &str) -> Opti
         "set `slot` to another name, or drop this slot if it is not needed: `SELECT \
          pg_drop_replication_slot({})`",
         literal(name)
+    )))
+}
+
+/// Returns a failure if the slot belongs to another database. The fix must not suggest dropping it, because a staging copy
+/// finds production's slot in this way.
+fn foreign_slot_failure(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
+    let owner = slot.database.as_deref().filter(|owner| *owner != database)?;
+    let message = format!("slot `{name}` belongs to the database `{owner}`, not to `{database}`");
+    Some(Failure::definite(message).fix(format!(
+        "if `{database}` is a staging copy, follow \"A copy on production's server\" in the manual; otherwise correct \
+         `url`, or set `slot` to another name"
     )))
 }
 

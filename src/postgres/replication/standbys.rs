@@ -31,7 +31,8 @@ SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
             WHEN slot -> 'temporary' = 'true' THEN 'temporary'
             ELSE 'synchronized' END AS copy
 FROM pg_control_system()
-LEFT JOIN (SELECT to_jsonb(it) AS slot FROM pg_replication_slots AS it WHERE slot_name = $1::text::name) AS found ON true";
+LEFT JOIN (SELECT to_jsonb(it) AS slot FROM pg_replication_slots AS it
+           WHERE slot_name = $1::text::name AND database = current_database()) AS found ON true";
 
 /// The state of the relay's slot on one other host.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

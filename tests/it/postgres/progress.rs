@@ -13,6 +13,7 @@
 //! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
 //! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
 //! | `database_copies` | `recover --accept` and `recover --discard-pending` on a copy of the database |
+//! | `preflight` | What `check` and a reload say about a switch to polling, a copy on the same server, and a column hold |
 //! | `existing_rows` | The selection of the rows that precede the relay's setup, with `init --existing` |
 //! | `polling` | Polling on servers with restricted functions, and of locked or altered tables |
 //! | `parked` | Parked and skipped events across restores, backfills and renames |
@@ -58,6 +59,7 @@ mod changed_columns;
 mod slots;
 mod servers;
 mod database_copies;
+mod preflight;
 mod existing_rows;
 mod polling;
 mod parked;

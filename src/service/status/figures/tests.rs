@@ -412,18 +412,26 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
 }
 
 #[test]
-fn the_lag_alert_names_the_wait_for_a_database_standby() {
-    let walsender = Walsender {
-        wait_event: Some("WaitForStandbyConfirmation".to_owned()),
-        ..Walsender::default()
-    };
-    let readings = readings_of(
-        streaming_relay(),
-        SlotReport { walsender: Some(walsender), ..monitor_report() },
-    );
-    let fix = readings.explain(M::SlotLagSeconds).fix.unwrap();
-    assert!(fix.contains("synchronized_standby_slots"), "{fix}");
-    assert!(fix.contains("keep their slots"), "{fix}");
+fn the_lag_alert_removes_only_the_awaited_database_standbys() {
+    // A disconnected standby has no lag.
+    for (lag_of_b, lag_of_c, remaining) in
+        [(None, Some(900), "a, c"), (None, None, "a"), (Some(8), Some(900), "a, b")]
+    {
+        let standbys = serde_json::json!([
+            {"slot": "a", "lag_bytes": 0}, {"slot": "b", "lag_bytes": lag_of_b}, {"slot": "c", "lag_bytes": lag_of_c},
+        ]);
+        let walsender = Walsender {
+            wait_event: Some("WaitForStandbyConfirmation".to_owned()),
+            synchronized_standbys: serde_json::from_value(standbys).unwrap(),
+            ..Walsender::default()
+        };
+        let readings = readings_of(
+            streaming_relay(),
+            SlotReport { walsender: Some(walsender), ..monitor_report() },
+        );
+        let fix = readings.explain(M::SlotLagSeconds).fix.unwrap();
+        assert!(fix.contains(&format!("synchronized_standby_slots = '{remaining}'")), "{fix}");
+    }
 }
 
 #[test]

@@ -101,6 +101,7 @@ fn healthy() -> (RelayStatus, SlotReport) {
         walsender: Some(Walsender {
             is_busy: false,
             busy_seconds: None,
+            synchronized_standbys: Vec::new(),
             pid: 4711,
             sent_lag_bytes: Some(0),
             write_lag_bytes: Some(512),

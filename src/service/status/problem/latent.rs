@@ -50,16 +50,32 @@ pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
         return None;
     }
 
-    let pid = walsender.pid;
+    // The disconnected standbys, which have no lag, are to blame. If there are none, those that are furthest behind are.
+    let standbys = &walsender.synchronized_standbys;
+    let worst_lag = if standbys.iter().any(|it| it.lag_bytes.is_none()) {
+        None
+    } else {
+        // If no standby is behind, the wait has just ended.
+        Some(standbys.iter().filter_map(|it| it.lag_bytes).filter(|lag| *lag > 0).max()?)
+    };
+    let mut awaited_slots = Vec::new();
+    let mut remaining_slots = Vec::new();
+    for standby in standbys {
+        if standby.lag_bytes == worst_lag {
+            awaited_slots.push(standby.slot.as_str());
+        } else {
+            remaining_slots.push(standby.slot.as_str());
+        }
+    }
+
     let cause = format!(
-        "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
+        "walsender {} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`: `{}`",
+        walsender.pid,
+        awaited_slots.join("`, `")
     );
-    // The fix should remove the standby's slot from `synchronized_standby_slots`. The report does not say which slots that setting
-    // lists, so the suggested statement empties it, and a note tells the operator to keep the others. The steps are worded for the
-    // managed service that hosts the server, such as Amazon RDS, if there is one.
-    let remaining_slots = "";
-    let steps = stop_waiting_for_standby(remaining_slots).render(monitor.managed.as_ref());
-    let fix = format!("{steps}; if other standbys are listed, keep their slots in the new value");
+    // The fix is worded for the managed service that hosts the server, such as Amazon RDS, if there is one.
+    let fix =
+        stop_waiting_for_standby(&remaining_slots.join(", ")).render(monitor.managed.as_ref());
     Some(latent_problem(cause, fix))
 }
 
@@ -68,6 +84,10 @@ pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     Some(match monitor.disk_filled_by.as_ref()? {
         // This is the relay's own slot.
         WalHolder::Slot => return None,
+        WalHolder::OtherSlot(name) if monitor.foreign_slots.contains(name) => latent_problem(
+            format!("slot `{name}`, which this relay does not read, is falling behind"),
+            "it belongs to another database, so ask that database's owner to restore its reader".to_owned(),
+        ),
         WalHolder::OtherSlot(name) => latent_problem(
             format!("slot `{name}`, which this relay does not read, is falling behind"),
             format!("restore its reader, or if it is unused: `SELECT pg_drop_replication_slot({})`", literal(name)),

@@ -1,0 +1,106 @@
+//! Checks that a relay that switches to polling can first *drain* its slot: deliver the events that the slot still holds.
+//!
+//! `pgoutbox check` and a reload call [`check`]. A starting relay calls only [`require_no_messages`]. It finds the other obstacles by
+//! streaming, which still delivers the events that precede the removal of a publication.
+
+use super::{Context, login};
+use crate::config::PostgresConfig;
+use crate::postgres::client::{self, HasSqlState as _, SqlSession, SqlState};
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::{publication, slot};
+use crate::postgres::store::RelayView;
+use crate::primitives::failure::Failure;
+use crate::report::finding::{Finding, Level};
+
+/// Creates the temporary slot `$2` at the position of the slot `$1`.
+const COPY_SLOT_SQL: &str =
+    "SELECT 1 FROM pg_copy_logical_replication_slot($1::text::name, $2::text::name, true)";
+
+/// Checks the replication login, the publication and the slot's logical messages, and reports the first obstacle.
+pub async fn check(context: &Context<'_>, view: &RelayView) -> Finding {
+    let login_finding = Box::pin(login::check_for_drain(context.config, context.settings)).await;
+    if login_finding.severity == Level::Error {
+        return login_finding;
+    }
+
+    let subject = format!("slot `{}`", view.stored.row.slot);
+    if let Err(failure) = require_publication(context, view).await {
+        return Finding::from_failure(subject, &failure);
+    }
+    match Box::pin(require_no_messages_in_copy(context, view)).await {
+        Ok(()) => login_finding,
+        Err(failure) if failure.is(SqlState::OBJECT_IN_USE) => {
+            let message = "is in use and cannot be copied, so it is not checked for undelivered logical messages";
+            Finding::warning(subject, message).fix("stop the relay, and repeat this check")
+        }
+        Err(failure) => Finding::from_failure(subject, &failure),
+    }
+}
+
+/// Fails if `source.slot` has undelivered logical messages, because a relay with `mode: table` cannot be configured to deliver them.
+pub async fn require_no_messages(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    view: &RelayView,
+) -> Result<(), Failure> {
+    let prefixes = &view.state.registry.prefixes;
+    let include_inserts = false;
+    if !prefixes.is_empty()
+        && slot::count_events(session, source, prefixes, include_inserts).await? > 0
+    {
+        let why = Failure::fixable("it has undelivered logical messages");
+        return Err(undrained_slot_failure(&view.stored.row.slot, why));
+    }
+    Ok(())
+}
+
+pub fn undrained_slot_failure(slot: &str, why: Failure) -> Failure {
+    Failure::fixable(format!("slot `{slot}` must be drained before the switch to polling")).cause(why).fix(format!(
+        "run the relay with its previous configuration until it is drained; then, or to give up the slot's logical messages and \
+         deleted rows, run `SELECT pg_drop_replication_slot({})` and start it with `mode: table`",
+        literal(slot)
+    ))
+}
+
+/// Applies [`require_no_messages`] to a temporary copy of the slot, because only one client at a time can read a slot.
+/// If the server has no room for a copy, it tries the slot itself.
+async fn require_no_messages_in_copy(
+    context: &Context<'_>,
+    view: &RelayView,
+) -> Result<(), Failure> {
+    if view.state.registry.prefixes.is_empty() {
+        return Ok(());
+    }
+    // The server drops the copy when this SQL session ends, even if the check is canceled.
+    let session = client::connect(context.settings, "pgoutbox check").await?;
+    let mut source = context.config.source.clone();
+    let original = &view.stored.row.slot;
+    let copy = format!("pgoutbox_{:08x}", rand::random::<u32>());
+    let is_copied =
+        session.query_one("copying the slot", COPY_SLOT_SQL, &[original, &copy]).await.is_ok();
+    if is_copied {
+        source.slot = Some(copy);
+    }
+    require_no_messages(&session, &source, view).await
+}
+
+/// Fails if the configured publication does not exist, because the server cannot decode the slot without it.
+async fn require_publication(context: &Context<'_>, view: &RelayView) -> Result<(), Failure> {
+    let name = &context.config.source.publication;
+    // After `pgoutbox recover`, the relay gives up a slot that cannot be decoded before the position `replace_before`.
+    let confirmed = view.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
+    let may_abandon_slot =
+        confirmed.is_some_and(|lsn| slot::untagged(lsn) < view.state.checkpoint.replace_before);
+    if may_abandon_slot || publication::exists(context.session, name).await? {
+        return Ok(());
+    }
+
+    let slot = &view.stored.row.slot;
+    let why = Failure::fixable(format!("publication `{name}` does not exist"));
+    // Creating the publication again would not help, because the server decodes each change with the catalog of its time.
+    Err(undrained_slot_failure(slot, why).fix(format!(
+        "keep the previous `publication` until the switch is complete; if it was dropped, stop the relay and run \
+         `SELECT pg_drop_replication_slot({})`, which gives up the slot's logical messages and deleted rows",
+        literal(slot)
+    )))
+}
