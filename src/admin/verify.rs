@@ -13,6 +13,7 @@
 //! | `sinks` | Connects to the Kafka sinks |
 //! | `compared` | Holds the events of one pass, matches records to them, and gives each event a verdict |
 //! | `setup` | Recognizes the rows that a table had before the relay was set up |
+//! | `selection` | Decides whether `--topic` needs a table whose events wait for a missing column |
 //! | `rows` | Reads the outbox rows, each with its status according to the stored state |
 //! | `partitions` | Numbers the Kafka partitions, and tracks which of their records Kafka may have deleted |
 //! | `groups` | Numbers the combinations of table and aggregate type |
@@ -29,6 +30,7 @@ mod encoding;
 mod sinks;
 mod compared;
 mod setup;
+mod selection;
 mod rows;
 mod partitions;
 mod groups;
@@ -149,7 +151,9 @@ pub async fn verify(
     let router = Router::new(&config_with_schemas);
     let relay_state = RelayStateSnapshot::read(session, config).await?;
     let time_range = (filter.since, filter.until);
-    let tables = ComparedTable::all(session, config, &router, &relay_state, time_range).await?;
+    let topic = filter.topic.as_deref();
+    let tables =
+        ComparedTable::all(session, config, &router, &relay_state, time_range, topic).await?;
     let has_time_filter = filter.since.is_some() || filter.until.is_some();
     if has_time_filter && let Some(table) = tables.iter().find(|table| !table.has_creation_time) {
         let message = format!("table `{}` has no creation time column", table.name());
@@ -243,7 +247,9 @@ impl Comparison<'_> {
         }
 
         self.resolve_event_ids(on_progress).await?;
-        let table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
+        let mut table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
+        // A suggested resend needs `--table` to avoid a held table, even if only one table was compared.
+        table_names.extend(self.relay_state.held_table_names());
         self.report.finish(&self.groups, &table_names);
         self.add_notes();
         Ok(self.report)

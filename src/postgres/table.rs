@@ -38,6 +38,7 @@ mod ordering_key;
 mod shard_key;
 mod history;
 mod catalog;
+mod selection;
 pub mod page;
 mod digest;
 pub mod sql;

@@ -110,7 +110,11 @@ pub(super) async fn find(
                     .collect()
             }
             TraceTarget::Key(key) => {
-                let filter = ResendFilter { key: Some(key.clone()), ..ResendFilter::default() };
+                let filter = ResendFilter {
+                    key: Some(key.clone()),
+                    table: table_filter.table.clone(),
+                    ..ResendFilter::default()
+                };
                 // Select the rows as `pgoutbox resend --key KEY --only` does.
                 let only_matching = true;
                 let tables = ResendTable::all(

@@ -77,7 +77,7 @@ pub async fn compare(
     let mut config = config.clone();
     // Load the routes' schemas from their registries, so that the router can encode records.
     registry::resolve_route_schemas(&mut config.routes, registry::LoadPurpose::Command).await?;
-    let tables = OutboxTables::read(&session, &config).await?;
+    let tables = OutboxTables::read(&session, &config, request.topic).await?;
 
     let mut migration = Migration {
         matcher: Matcher::new(&config, &tables),

@@ -11,6 +11,7 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::compared::{Evidence, RowStatus};
+use super::selection::tables_for_topic;
 use super::setup;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
@@ -164,6 +165,13 @@ impl RelayStateSnapshot {
         let (events, cases): (Vec<_>, Vec<_>) = self.views.iter().map(sql_for_shard).unzip();
         (Condition::any(events).to_string(), format!("CASE {} END", cases.join(" ")))
     }
+
+    /// Returns the names of the tables whose events wait for a missing column.
+    pub(super) fn held_table_names(&self) -> Vec<String> {
+        let Some(view) = self.views.first() else { return Vec::new() };
+        let held = view.catalog.tables.values().filter(|table| table.shape.bindings.hold.is_some());
+        held.map(|table| table.name.to_string()).collect()
+    }
 }
 
 impl ComparedTable {
@@ -174,12 +182,13 @@ impl ComparedTable {
         router: &Router,
         relay_state: &RelayStateSnapshot,
         (since, until): (Option<Timestamp>, Option<Timestamp>),
+        topic: Option<&str>,
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
         // All shards read the same tables, so the first shard's descriptions serve for all of them.
         let Some(view) = relay_state.views.first() else { return Ok(tables) };
         let receipts = receipt_sources(session, config).await?;
-        for table in view.catalog.readable_tables(&config.source)? {
+        for table in tables_for_topic(&view.catalog, config, topic)? {
             let (is_event_sql, status_sql) = relay_state.event_and_status_sql(&table);
             let has_id_index = match id_column(&table) {
                 Some((id, _)) => table.has_index(session, &id).await?,

@@ -13,6 +13,7 @@
 //! | `other_sinks` | Events that cannot be checked, because their sink is not Kafka |
 //! | `missing_events` | Events that are really lost, and the resend that `verify` advises for them |
 //! | `skipped_rows` | Rows that `init --existing skip` excluded |
+//! | `held_table` | A tenant whose events wait for a dropped column |
 
 mod deviations;
 mod tables;
@@ -23,6 +24,7 @@ mod earlier_routes;
 mod other_sinks;
 mod missing_events;
 mod skipped_rows;
+mod held_table;
 
 use serde_json::Value;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use crate::admin::verify::rows::{id_column, is_valid_for_type};
+use crate::admin::verify::selection::tables_for_topic;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, types};
 use crate::postgres::client::{Limits, SqlSession};
@@ -39,11 +40,12 @@ impl<'a> OutboxTables<'a> {
     pub(super) async fn read(
         session: &'a SqlSession,
         config: &Config<PostgresConfig>,
+        topic: Option<&str>,
     ) -> Result<Self, Failure> {
         let source = &config.source;
         let extra_table_oids = Vec::new();
-        let all =
-            Catalog::read(session, source, extra_table_oids).await?.readable_tables(source)?;
+        let catalog = Catalog::read(session, source, extra_table_oids).await?;
+        let all = tables_for_topic(&catalog, config, topic)?;
         if all.is_empty() {
             return Err(Failure::fixable("`verify --migration` requires an outbox table"));
         }

@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::{ResendFilter, SelectedRow};
 use crate::outbox::{Role, RoleSource, Shape};
-use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
 
 /// Returns an SQL expression for a role's value as an operator would type it. The cast to `text` yields `true` instead
@@ -20,6 +20,14 @@ fn role_text(shape: &Shape, role: Role) -> String {
     }
 }
 
+/// Whether `filter` can select rows of the table `name`.
+pub(super) fn includes_table(filter: &ResendFilter, name: &TableName) -> bool {
+    let qualified = name.to_string();
+    // The filter may name its table with or without the schema.
+    filter.table.as_ref().is_none_or(|it| *it == name.table || *it == qualified)
+        && filter.rows.as_ref().is_none_or(|rows| rows.iter().any(|row| row.table == qualified))
+}
+
 /// Returns the SQL condition for the events of `table` that match `filter`.
 ///
 /// The other arguments are SQL too. `is_event` selects the rows that are the relay's events, and `key_parts` are the
@@ -33,10 +41,9 @@ pub(super) fn filter_condition(
 ) -> String {
     let shape = &*table.shape;
     let mut conditions = vec![is_event.to_owned()];
-    let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: name, rows } =
+    let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: _, rows } =
         filter;
-    // The filter may name its table with or without the schema.
-    if name.as_ref().is_some_and(|it| *it != table.name.table && *it != table.name.to_string()) {
+    if !includes_table(filter, &table.name) {
         return "false".to_owned();
     }
 

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use self::count::ResendTotals;
-use super::filter::filter_condition;
+use super::filter::{filter_condition, includes_table};
 use super::machine::{MAX_BATCH_KEYS, ResendKey, ResendRow, SelectedTable};
 use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
@@ -81,13 +81,30 @@ struct FoundKey {
 }
 
 impl ResendTable {
-    /// Describes all outbox tables, sorted by name. `only` is the option `--only`.
+    /// Describes all outbox tables, sorted by name. `only` is the option `--only`. A table whose events wait for a missing column
+    /// is an error if `filter` includes it, and is otherwise omitted.
     pub async fn all(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
         router: &mut Router,
         filter: &ResendFilter,
         only: bool,
+    ) -> Result<Vec<Self>, Failure> {
+        let is_selected = |table: &Table| includes_table(filter, &table.name);
+        let advice = "until then, select another table with `--table NAME`";
+        let select_tables = |catalog: &Catalog| {
+            catalog.readable_tables_for_selection(&config.source, is_selected, advice)
+        };
+        Self::describe(session, config, router, filter, only, select_tables).await
+    }
+
+    async fn describe(
+        session: &SqlSession,
+        config: &Config<PostgresConfig>,
+        router: &mut Router,
+        filter: &ResendFilter,
+        only: bool,
+        select_tables: impl FnOnce(&Catalog) -> Result<Vec<Arc<Table>>, Failure>,
     ) -> Result<Vec<Self>, Failure> {
         let (state, catalog) = match RelayView::read(session, &config.source).await? {
             Some(view) => (view.state, view.catalog),
@@ -102,7 +119,7 @@ impl ResendTable {
             let are_events = state.row_filter_sql(&table).to_string();
             Self::new(table, are_events, key_columns, filter, only)
         };
-        Ok(catalog.readable_tables(&config.source)?.into_iter().map(describe).collect())
+        Ok(select_tables(&catalog)?.into_iter().map(describe).collect())
     }
 
     /// Describes all outbox tables for a stored job. If the job's current table was renamed, the filter is adapted to the
@@ -114,7 +131,19 @@ impl ResendTable {
         job: &ResendJob,
         database: &str,
     ) -> Result<Vec<Self>, Failure> {
-        let mut tables = Self::all(session, config, router, &job.filter, job.only).await?;
+        let select_tables = |catalog: &Catalog| {
+            let current = job.layout.as_ref().and_then(|layout| layout.table.as_ref());
+            let is_selected = |table: &Table| {
+                let was_selected_before_rename = current.is_some_and(|current| {
+                    current.oid == table.oid && includes_table(&job.filter, &current.name)
+                });
+                was_selected_before_rename || includes_table(&job.filter, &table.name)
+            };
+            let advice = "to resend another table first, cancel this resend and use `--table NAME`";
+            catalog.readable_tables_for_selection(&config.source, is_selected, advice)
+        };
+        let mut tables =
+            Self::describe(session, config, router, &job.filter, job.only, select_tables).await?;
         // The job's layout records the database, and the table that is being resent.
         if let Some(layout) = &job.layout
             && layout.database == database

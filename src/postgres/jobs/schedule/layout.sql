@@ -12,7 +12,10 @@ WITH pair AS (
            CASE WHEN attname = $mark$ THEN $unsent$ WHEN NOT atthasdef AND attidentity = '' THEN 'now()' END AS fresh_value
     FROM pg_attribute, pair WHERE attrelid = outbox AND attnum > 0 AND NOT attisdropped
 ), scheduled AS (
-    SELECT attname AS source_name, atttypid AS source_type FROM pg_attribute, pair
+    SELECT attname AS source_name, atttypid AS source_type,
+           -- This is the column's value in the rows that are older than it.
+           array_to_string(attmissingval, '') AS fast_default
+    FROM pg_attribute, pair
     WHERE attrelid = schedule AND attnum > 0 AND NOT attisdropped
       AND attname NOT IN ($own_columns$)
 ), renamed AS (
@@ -23,11 +26,27 @@ WITH pair AS (
     FROM unnest($former_names$::name[], $current_names$::name[]) AS recorded (former_name, current_name)
     WHERE former_name IN (SELECT source_name FROM scheduled) AND current_name NOT IN (SELECT source_name FROM scheduled)
 ), source AS (
-    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type
+    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type, fast_default
     FROM scheduled LEFT JOIN renamed ON former_name = source_name AND NOT is_ambiguous
 ), paired AS (
     SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(source_name) END AS expression
     FROM target FULL JOIN source USING (attname)
+), losses AS (
+    -- For each column that replaces another, the SQL that yields its name if the row `candidate` has lost that value.
+    SELECT format('CASE WHEN %s THEN %L END', CASE
+               WHEN attname <> ALL ($replaced_keys$) THEN format('%s AND %s', is_null_sql, is_older_sql)
+               -- Rescheduling a row renews its `xmin`, so a key is never trusted to be NULL on purpose.
+               WHEN fast_default IS NULL THEN is_null_sql
+               ELSE format('%s OR concat(candidate.%I) = %L AND %s', is_null_sql, source_name, fast_default, is_older_sql)
+           END, attname) AS name_if_lost
+    FROM paired JOIN unnest($replaced_names$::name[], $last_old_xids$) AS replaced (attname, last_old_xid) USING (attname),
+    LATERAL (SELECT CASE WHEN source_name IS NULL THEN 'true' ELSE format('num_nulls(candidate.%I) = 1', source_name) END AS is_null_sql,
+                    -- Transaction IDs wrap around, so the sign bit of their difference says which is older.
+                    format('((%s - candidate.xmin::text::bigint) & 2147483648) = 0', last_old_xid) AS is_older_sql) AS conditions
+    WHERE NOT is_fresh AND CASE
+        WHEN source_name IS NULL THEN own_default IS NULL
+        -- A schedule table that has kept the former column still has its values.
+        ELSE source_name = attname OR EXISTS (SELECT FROM pg_attribute, pair WHERE attrelid = schedule AND attisdropped) END
 ), obstacles (rank, obstacle, fix) AS (
     SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
     UNION ALL
@@ -70,7 +89,8 @@ WITH pair AS (
 )
 SELECT obstacle, fix, targets, sources,
        -- A trigger may redirect the rows to an inheritance child, and PostgreSQL then reports none as inserted.
-       (SELECT relkind = 'r' AND relhassubclass FROM pg_class, pair WHERE oid = outbox) AS may_redirect
+       (SELECT relkind = 'r' AND relhassubclass FROM pg_class, pair WHERE oid = outbox) AS may_redirect,
+       (SELECT 'array_remove(ARRAY[' || string_agg(name_if_lost, ', ') || '], NULL)' FROM losses) AS lost_columns_sql
 FROM (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) AS targets, string_agg(expression, ', ' ORDER BY attnum) AS sources
       FROM paired WHERE attnum > 0 AND expression IS NOT NULL) AS lists
 LEFT JOIN (SELECT obstacle, fix FROM obstacles ORDER BY rank, obstacle LIMIT 1) AS first ON true

@@ -14,8 +14,7 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::cursor::ScanStart;
-use super::status::INDEX_SCAN_LIMITS;
-use super::table::{ScheduleTable, do_block};
+use super::table::{INDEX_SCAN_LIMITS, ScheduleTable, do_block};
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
@@ -32,6 +31,9 @@ const SELECT_LIMITS: Limits =
 /// How many deferred rows one move retries, as SQL. `move.sql` uses at most 50 subtransactions, because more than 64 would slow down
 /// every snapshot on the server. Each retried row takes one of them, so this limit leaves half for the other rows.
 const MAX_RETRIED_ROWS: &str = "25";
+
+/// The SQLSTATE `null_value_not_allowed`, which `select.sql` raises if a migration has destroyed a value of a due row.
+const LOST_VALUES: &str = "22004";
 
 /// Finds and locks a batch of due rows.
 const SELECT: &str = include_str!("select.sql");
@@ -145,8 +147,17 @@ impl MoveRound<'_> {
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
         // The transaction switches to the move's timeout after the selection. `followed_by` makes the client wait for the longer one.
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
-        let moved =
-            session.query_text_rows(&operation, limits, &self.move_sql(&key, position)).await?;
+        let lost_columns = self.table.lost_columns_sql(session).await?;
+        let sql = self.move_sql(&key, position, lost_columns.as_deref());
+        let moved = match session.query_text_rows(&operation, limits, &sql).await {
+            Err(failure) if failure.error_code() == Some(LOST_VALUES) => {
+                let explained = Box::pin(self.table.lost_values(session)).await;
+                // The relay may since have stored an earlier time for the migration, by which the monitor judges these rows.
+                self.table.forget_outbox();
+                return Err(explained?.unwrap_or(failure));
+            }
+            moved => moved?,
+        };
         let [
             position,
             blocked_keys,
@@ -197,7 +208,9 @@ impl MoveRound<'_> {
     /// | `deferred` | A row was deferred because of a lock |
     /// | `recovered` | The retry of a row has succeeded |
     /// | `set_aside` | A row has failed for the first time |
-    fn move_sql(&self, key: &str, probed_position: &str) -> String {
+    fn move_sql(&self, key: &str, probed_position: &str, lost_columns: Option<&str>) -> String {
+        let select = self.sql(&SELECT.replace("$probed$", probed_position), key);
+        let select = select.replace("$lost_columns$", lost_columns.unwrap_or("'{}'::text[]"));
         format!(
             "SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
@@ -208,7 +221,7 @@ impl MoveRound<'_> {
              SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.at_horizon'),
                     current_setting('pgoutbox.moved'), current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             literal(self.start.blocked_keys.as_deref().unwrap_or("{}")),
-            do_block(&self.sql(&SELECT.replace("$probed$", probed_position), key)),
+            do_block(&select),
             self.move_limits().local_sql(),
             do_block(&self.sql(MOVE, key)),
             self.sql("$elapsed$", key),

@@ -38,6 +38,13 @@ BEGIN
     FROM (SELECT deliver_at, schedule_id FROM $schedule$ WHERE error IS NULL AND (deliver_at, schedule_id) >= ($probed$) AND deliver_at < $lookback$
           ORDER BY deliver_at, schedule_id OFFSET $scan_limit$ LIMIT 1) AS found;
 
+    -- A row that has lost its key in a migration cannot block the later rows of that key, so all rows wait. This includes locked rows,
+    -- whose values an operator may be filling in.
+    IF EXISTS ($due_rows$ AND $is_in_range$ AND cardinality($lost_columns$) > 0)
+        OR EXISTS (SELECT FROM $schedule$ AS candidate WHERE $is_retried$ AND cardinality($lost_columns$) > 0) THEN
+        RAISE null_value_not_allowed USING MESSAGE = 'due rows have no value for a column that a migration has replaced';
+    END IF;
+
     -- A scan reveals the locked rows. If it has selected rows behind them, it is repeated without those.
     LOOP
         due := ARRAY($due_rows$ AND $is_in_range$ AND NOT $is_blocked$ AND (has_more_blocked AND (

@@ -7,8 +7,7 @@
 
 use serde::Deserialize;
 
-use super::status::INDEX_SCAN_LIMITS;
-use super::table::{ScheduleTable, do_block};
+use super::table::{INDEX_SCAN_LIMITS, ScheduleTable, do_block};
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::receipts::schema::subscribed_publication_sql;

@@ -8,12 +8,10 @@
 //! has otherwise *failed* until an operator acts. Errors are redacted, because they can quote a payload. The statements
 //! are templates, whose `$name$` placeholders [`ScheduleTable::sql`] fills in.
 
-use std::time::Duration;
-
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::table::ScheduleTable;
+use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
 use crate::config::PostgresConfig;
 use crate::outbox::Role;
 use crate::postgres::client::{HasSqlState as _, Limits, QuerySetting, SqlSession, SqlState};
@@ -30,16 +28,6 @@ struct UnredactedRow {
     error: Option<String>,
     is_retried: bool,
 }
-
-/// The settings for queries that must use an index. Stale statistics must not make the planner scan or sort all pending
-/// rows, and row-level security must not hide any.
-pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
-    .with(QuerySetting::NoRowSecurity)
-    .with(QuerySetting::NoSeqScan)
-    .with(QuerySetting::NoBitmapScan)
-    .with(QuerySetting::NoSort)
-    .with_statement(Duration::from_secs(5))
-    .with_lock(Duration::from_millis(100));
 
 /// The SQL for the event ID of a row whose table has the alias `found`. `$ids$` has the possible names of the event ID's column. A serial event
 /// ID is assigned only when the row is moved to the outbox, so the expression falls back to the row's `schedule_id`.
@@ -197,7 +185,10 @@ impl ScheduleTable {
     ) -> Result<ScheduleStatus, Failure> {
         self.describe_outbox(session, source).await?;
         // An obstacle is a problem that keeps all rows from being moved.
-        let obstacle = self.obstacle(session).await?;
+        let mut obstacle = self.obstacle(session).await?;
+        if obstacle.is_none() {
+            obstacle = Box::pin(self.lost_values(session)).await?;
+        }
         let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));
         let UnredactedStatus { mut counts, failed_row } =
             match session.query_text_rows(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await {

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
 use crate::outbox::{Role, RoleSource};
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::{
     TableName, dollar_quote, fill_template, literal, qualified, text_array,
 };
@@ -23,6 +24,16 @@ use crate::primitives::failure::Failure;
 /// A schedule table's SQL comment consists of this prefix and the name of its outbox. Unlike an OID, that name survives a
 /// dump and a conversion to partitions.
 const COMMENT_PREFIX: &str = "Scheduled events for ";
+
+/// The settings for queries that must use an index. Stale statistics must not make the planner scan or sort all pending
+/// rows, and row-level security must not hide any.
+pub(super) const INDEX_SCAN_LIMITS: Limits = Limits::INHERITED
+    .with(QuerySetting::NoRowSecurity)
+    .with(QuerySetting::NoSeqScan)
+    .with(QuerySetting::NoBitmapScan)
+    .with(QuerySetting::NoSort)
+    .with_statement(Duration::from_secs(5))
+    .with_lock(Duration::from_millis(100));
 
 /// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
 const FRAGMENTS: [(&str, &str); 7] = [
@@ -49,7 +60,7 @@ const FRAGMENTS: [(&str, &str); 7] = [
         WHERE srrelid = (SELECT class.oid FROM pg_class AS class
                          WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name))"),
     // This condition holds as long as the outbox has the columns that `ScheduleTable::describe_outbox` has found.
-    ("$has_described_columns$", "($described_columns$ = ARRAY(SELECT attname::text FROM pg_attribute
+    ("$has_described_columns$", "($described_columns$ = ARRAY(SELECT concat(attnum, ' ', attname) FROM pg_attribute
         WHERE attrelid = to_regclass($outbox_name$) AND attnum > 0 AND NOT attisdropped ORDER BY attnum))"),
     // A row that is inserted with a past time counts as due only from its insertion.
     ("$due_since$", "greatest(deliver_at, schedule_created_at)"),
@@ -106,6 +117,15 @@ impl ScheduleTable {
         Ok(())
     }
 
+    pub(super) fn described_outbox(&self) -> Option<&Table> {
+        self.described_outbox.as_deref()
+    }
+
+    /// Makes the next call of [`Self::describe_outbox`] read the history again.
+    pub(super) fn forget_outbox(&mut self) {
+        self.described_outbox = None;
+    }
+
     /// Returns why rows must wait, if a migration has removed a configured column of the outbox or made its name ambiguous.
     pub(super) fn column_hold(&self) -> Option<Failure> {
         let hold = self.described_outbox.as_ref()?.shape.bindings.hold.as_ref()?;
@@ -127,7 +147,7 @@ impl ScheduleTable {
         Ok(Some(self.obstacle_failure(problem).fix(fix)))
     }
 
-    fn obstacle_failure(&self, problem: &str) -> Failure {
+    pub(super) fn obstacle_failure(&self, problem: &str) -> Failure {
         Failure::fixable(format!("cannot move scheduled events from `{}`: {problem}", self.name))
     }
 
@@ -215,7 +235,13 @@ impl ScheduleTable {
             .map(|name| self.current_name(name));
         let status_column =
             self.current_name(mark.as_ref().map_or("processed_at", |it| &it.column));
-        let described_columns = self.described_outbox.iter().flat_map(|it| &it.shape.columns);
+        let described_columns = self.described_outbox.iter().flat_map(|outbox| {
+            let numbered = outbox.column_numbers().zip(&outbox.shape.columns);
+            numbered.map(|(number, column)| format!("{number} {}", column.name))
+        });
+        let replaced = self.described_outbox().map(Table::replaced_columns).unwrap_or_default();
+        let replaced_keys = replaced.iter().filter(|it| it.is_key).map(|it| it.name);
+        let last_old_xids = replaced.iter().map(|it| it.last_old_xid.to_string());
         let (former_names, current_names): (Vec<_>, Vec<_>) =
             self.renamed_columns().into_iter().unzip();
         // This is the database role, which `$role$` needs as a string literal and `$grantee$` as an identifier.
@@ -242,7 +268,10 @@ impl ScheduleTable {
                 ("$mark$", &literal(status_column)),
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
-                ("$described_columns$", &text_array(described_columns.map(|it| &it.name))),
+                ("$described_columns$", &text_array(described_columns)),
+                ("$replaced_names$", &text_array(replaced.iter().map(|it| it.name))),
+                ("$replaced_keys$", &text_array(replaced_keys)),
+                ("$last_old_xids$", &text_array(last_old_xids)),
                 ("$former_names$", &text_array(former_names)),
                 ("$current_names$", &text_array(current_names)),
                 ("$ids$", &text_array(self.candidate_columns(Role::Id))),

@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
-use crate::support::{Relay, Server};
+use crate::support::{Relay, Server, code_spans};
 
 on_postgres!(
     scheduled_rows_follow_renamed_columns,
     scheduled_rows_wait_for_the_fix_of_a_replaced_column,
+    scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted,
     a_reused_column_name_does_not_receive_scheduled_values
 );
 
@@ -73,6 +74,44 @@ async fn scheduled_rows_wait_for_the_fix_of_a_replaced_column(server: Server) {
         let setting = "source.postgres.tables.0.former_columns";
         relay.reload(&fixture.settings.clone().with(setting, json!({"kind": "event_type"})));
         assert_eq!(wait_for_event_types(&mut relay, 2).await, ["first", "second"]);
+    }
+}
+
+async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server: Server) {
+    for (column, accepts_null) in [("aggregate_id", false), ("event_type", true)] {
+        let fixture = Fixture::initialized(server).await;
+        fixture.add_events("old", "-1 min").await;
+        for table in ["outbox", SCHEDULE_TABLE] {
+            fixture.run_sql(&format!("ALTER TABLE {table} DROP {column}, ADD {column} text")).await;
+        }
+        fixture.add_events("new", "0").await;
+
+        let mut relay = Relay::start(&fixture.settings);
+        relay.wait_for_log(&["scheduled events are delayed", "have no value for"]).await;
+        let fill_in = format!("fill in `{column}`");
+        let has_fix = |status: &Value| {
+            problem(status, "schedule_failed")
+                .is_some_and(|it| it["fix"].to_string().contains(&fill_in))
+        };
+        let status = relay.wait_status("the fix", has_fix).await;
+        assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
+
+        if accepts_null {
+            let fix = problem(&status, "schedule_failed").unwrap()["fix"].as_str().unwrap();
+            let spans = code_spans(fix);
+            let yaml = spans.iter().find_map(|it| it.strip_prefix("former_columns: ")).unwrap();
+            let entries: Value = serde_saphyr::from_str(yaml).unwrap();
+            let setting = "source.postgres.tables.0.former_columns";
+            relay.reload(&fixture.settings.clone().with(setting, entries));
+            assert_eq!(wait_for_event_types(&mut relay, 2).await, [Value::Null, json!("new")]);
+        } else {
+            fixture
+                .run_sql(&format!(
+                    "UPDATE {SCHEDULE_TABLE} SET {column} = 'k' WHERE {column} IS NULL"
+                ))
+                .await;
+            assert_eq!(wait_for_event_types(&mut relay, 2).await, ["old", "new"]);
+        }
     }
 }
 

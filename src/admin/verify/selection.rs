@@ -1,0 +1,59 @@
+//! Decides whether `verify --topic` needs a table whose rows cannot be read, because its events wait for a missing column.
+
+use std::sync::Arc;
+
+use crate::config::{
+    Config, PostgresConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
+};
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::failure::Failure;
+
+/// Returns the tables to compare. A table that lacks a column is an error, unless no route can send its events to `topic`.
+pub(super) fn tables_for_topic(
+    catalog: &Catalog,
+    config: &Config<PostgresConfig>,
+    topic: Option<&str>,
+) -> Result<Vec<Arc<Table>>, Failure> {
+    let is_selected = |table: &Table| {
+        topic.is_none_or(|topic| may_send_to(&config.routes, &table.name.to_string(), topic))
+    };
+    let advice = "until then, `--topic NAME` verifies a topic to which no route can send this table's events";
+    catalog.readable_tables_for_selection(&config.source, is_selected, advice)
+}
+
+fn may_send_to(routes: &[RouteConfig], table: &str, wanted_topic: &str) -> bool {
+    for route in routes.iter().filter(|route| route.matches_table(table)) {
+        if let TargetConfig::Topic { topic, .. } = &route.target
+            && may_render_as(topic, table, wanted_topic)
+        {
+            return true;
+        }
+        // An event takes the first route that matches, so none gets past a route that only tests the table.
+        let may_pass_events = route.matches.iter().any(|condition| !condition.tests_table_name());
+        if !may_pass_events {
+            break;
+        }
+    }
+    false
+}
+
+/// Compares `topic` with the template up to its first placeholder that may depend on the row. In doubt, it returns `true`.
+fn may_render_as(template: &TemplateText, table: &str, topic: &str) -> bool {
+    if template.rename.is_some() {
+        return true;
+    }
+    let is_valid_in_topic = table.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    let mut prefix = String::new();
+    for part in &template.parts {
+        match part {
+            TemplatePart::Literal(text) => prefix.push_str(text),
+            TemplatePart::Placeholder(name, filters)
+                if name == "@table" && filters.is_empty() && is_valid_in_topic =>
+            {
+                prefix.push_str(table);
+            }
+            TemplatePart::Placeholder(..) => return topic.starts_with(&prefix),
+        }
+    }
+    prefix == topic
+}

@@ -1,0 +1,36 @@
+//! Lists the tables for a command that may concern only some of them. A table whose events wait for a missing column, and which
+//! therefore has a *hold*, must fail a command that includes it, but no other.
+
+use std::sync::Arc;
+
+use super::{Catalog, Table};
+use crate::config::PostgresConfig;
+use crate::outbox::MISSING_COLUMN_CODE;
+use crate::primitives::failure::Failure;
+
+impl Catalog {
+    /// Like [`Self::readable_tables`], but omits the tables that have a hold and are not selected. The fix for a selected one
+    /// ends with `how_to_select_others`, if there are tables without a hold.
+    pub fn readable_tables_for_selection(
+        &self,
+        source: &PostgresConfig,
+        is_selected: impl Fn(&Table) -> bool,
+        how_to_select_others: &str,
+    ) -> Result<Vec<Arc<Table>>, Failure> {
+        self.require_named(source)?;
+        let has_hold = |table: &Table| table.shape.bindings.hold.is_some();
+        let remaining = self.tables.values().filter(|table| !has_hold(table) || is_selected(table));
+        let has_others = self.tables.values().any(|table| !has_hold(table));
+
+        // An omitted table must not be reported as missing.
+        let without_names = PostgresConfig { tables: Vec::new(), ..source.clone() };
+        match Self::of(remaining.cloned()).readable_tables(&without_names) {
+            Err(failure) if has_others && failure.error_code() == Some(MISSING_COLUMN_CODE) => {
+                let fix =
+                    format!("{}; {how_to_select_others}", failure.known_fix().unwrap_or_default());
+                Err(failure.fix(fix))
+            }
+            result => result,
+        }
+    }
+}
