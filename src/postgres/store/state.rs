@@ -137,7 +137,6 @@ impl State {
             }
             pin.repair = pin.repair.max(repair);
             pin.target = None;
-            pin.grant_wait.take_if(|wait| *wait == GrantWait::Unneeded);
             entry.progress = progress;
         });
         self.drop_cursors(oid);

@@ -76,6 +76,9 @@ struct TableDescription {
     /// The server's next transaction ID.
     #[serde(default)]
     next_xid: u64,
+    /// The server's time, in microseconds since 1970.
+    #[serde(default)]
+    now_micros: i64,
     /// Whether `pgoutbox.relay` can hold column histories, and the connected role may read it.
     #[serde(default)]
     may_read_state: bool,
@@ -385,6 +388,7 @@ impl TableDescription {
             last_number: self.last_column_number,
             has_children: self.members.len() > 1,
             next_xid: self.next_xid,
+            now_micros: self.now_micros,
         }
     }
 

@@ -32,18 +32,10 @@ SELECT class.oid::bigint, wanted.is_configured,
        coalesce(has_schema_privilege(schema.oid, 'USAGE') AND has_any_column_privilege(class.oid, 'SELECT'), false) AS has_column_privilege,
        -- The catalog row of a system column keeps the ID of the transaction that created the table.
        ((SELECT xmin FROM pg_publication_rel WHERE prpubid = publication.oid AND prrelid = class.oid)
-        = (SELECT xmin FROM pg_attribute WHERE attrelid = class.oid AND attnum = -1)) IS FALSE
-       -- A table that is configured by name also counts as late if its name or the publication is newer than the table.
-       -- Renaming a table, or moving it to another schema, rewrites the catalog row of its row type.
-       OR (class.relname::text = ANY (@2@::text[]) AND EXISTS (
-           SELECT FROM unnest(ARRAY[
-               publication.xmin,
-               (SELECT xmin FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = class.relnamespace),
-               (SELECT xmin FROM pg_type WHERE oid = class.reltype)]) AS written_by
-           WHERE age(written_by) >= 0
-             AND age(written_by) < (SELECT age(xmin) FROM pg_attribute WHERE attrelid = class.oid AND attnum = -1))) AS is_published_late,
+        = (SELECT xmin FROM pg_attribute WHERE attrelid = class.oid AND attnum = -1)) IS FALSE AS is_published_late,
        row_security_active(class.oid) AS hides_rows,
        class.relnatts AS last_column_number, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) AS next_xid,
+       (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now_micros,
        -- The stored state may be missing, have an old format or be closed to this role, and an error would abort the caller's transaction.
        (SELECT count(*) = 2 FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname IN ('resend', 'epoch')
         WHERE state.relname = 'relay' AND state.relnamespace = to_regnamespace('pgoutbox')

@@ -60,6 +60,10 @@ pub struct ColumnHistory {
     /// In an older row, their NULL may stand for a value that the migration has not copied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     replaced_at: BTreeMap<i16, u64>,
+    /// For each of those columns, the server's time when the relay noticed that, in microseconds since 1970. Scheduled rows are
+    /// compared with this time, because rescheduling a row changes its transaction ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    replaced_at_micros: BTreeMap<i16, i64>,
     /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
@@ -96,6 +100,8 @@ pub(super) struct CurrentColumns {
     pub(super) has_children: bool,
     /// The server's next transaction ID.
     pub(super) next_xid: u64,
+    /// The server's time, in microseconds since 1970.
+    pub(super) now_micros: i64,
 }
 
 impl CurrentColumns {
@@ -133,6 +139,11 @@ impl ColumnHistory {
         let is_former =
             |former: &&str| *former != name && self.uses.get(*former).is_none_or(|it| it == number);
         names.iter().map(String::as_str).filter(is_former).collect()
+    }
+
+    /// Whether more than one column has had `name`, including the dropped ones.
+    pub fn was_name_reused(&self, name: &str) -> bool {
+        self.names.keys().filter(|number| self.has_had_name(**number, name)).count() > 1
     }
 
     /// Records the current names of the columns, and which columns are gone.
@@ -188,6 +199,11 @@ impl ColumnHistory {
 
         next.record_replacements(self, current);
         next.record_displacements(self, current, used);
+        for (number, xid) in &next.replaced_at {
+            if self.replaced_at.get(number) != Some(xid) {
+                next.replaced_at_micros.insert(*number, current.now_micros);
+            }
+        }
         next
     }
 
@@ -201,7 +217,10 @@ impl ColumnHistory {
     ) -> Option<i16> {
         let number = self.uses.get(name)?;
         let previous_owner = self.uses.get(current.name_of(*number)?)?;
-        let successor = current.name_of(*previous_owner)?;
+        let Some(successor) = current.name_of(*previous_owner) else {
+            // After a swap, the column that was dropped under this name is the one that is missing.
+            return (self.latest_name(*previous_owner) == Some(name)).then_some(*previous_owner);
+        };
         let is_declared = former_columns.get(successor)?.as_deref() == Some(name);
         is_declared.then_some(*previous_owner)
     }
@@ -384,6 +403,11 @@ impl ColumnHistory {
                 .replaced_at
                 .keys()
                 .map(|old| (renumber(old), current.next_xid))
+                .collect(),
+            replaced_at_micros: self
+                .replaced_at_micros
+                .iter()
+                .map(|(old, micros)| (renumber(old), *micros))
                 .collect(),
             displaced: self
                 .displaced

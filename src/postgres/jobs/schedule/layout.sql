@@ -33,16 +33,14 @@ WITH pair AS (
     FROM target FULL JOIN source USING (attname)
 ), losses AS (
     -- For each column that replaces another, the SQL that yields its name if the row `candidate` has lost that value.
-    SELECT format('CASE WHEN %s THEN %L END', CASE
-               WHEN attname <> ALL ($replaced_keys$) THEN format('%s AND %s', is_null_sql, is_older_sql)
-               -- Rescheduling a row renews its `xmin`, so a key is never trusted to be NULL on purpose.
-               WHEN fast_default IS NULL THEN is_null_sql
-               ELSE format('%s OR concat(candidate.%I) = %L AND %s', is_null_sql, source_name, fast_default, is_older_sql)
+    SELECT format('CASE WHEN extract(epoch FROM candidate.schedule_created_at) * 1000000 <= %s AND (%s) THEN %L END', replaced_at_micros, CASE
+               WHEN source_name IS NULL THEN 'true'
+               -- In a key, the default with which the column was added is as wrong as NULL.
+               WHEN attname = ANY ($replaced_keys$) AND fast_default IS NOT NULL
+                   THEN format('num_nulls(candidate.%I) = 1 OR concat(candidate.%I) = %L', source_name, source_name, fast_default)
+               ELSE format('num_nulls(candidate.%I) = 1', source_name)
            END, attname) AS name_if_lost
-    FROM paired JOIN unnest($replaced_names$::name[], $last_old_xids$) AS replaced (attname, last_old_xid) USING (attname),
-    LATERAL (SELECT CASE WHEN source_name IS NULL THEN 'true' ELSE format('num_nulls(candidate.%I) = 1', source_name) END AS is_null_sql,
-                    -- Transaction IDs wrap around, so the sign bit of their difference says which is older.
-                    format('((%s - candidate.xmin::text::bigint) & 2147483648) = 0', last_old_xid) AS is_older_sql) AS conditions
+    FROM paired JOIN unnest($replaced_names$::name[], $replaced_times$) AS replaced (attname, replaced_at_micros) USING (attname)
     WHERE NOT is_fresh AND CASE
         WHEN source_name IS NULL THEN own_default IS NULL
         -- A schedule table that has kept the former column still has its values.

@@ -58,11 +58,7 @@ impl ScheduleTable {
             names.join(" and ")
         );
 
-        let mut fix = failure.known_fix().unwrap_or_default().to_owned();
-        // An updated row no longer counts as older than the migration.
-        if columns.len() > 1 {
-            fix.push_str("; if you fill in the values, set all of these columns in one statement");
-        }
+        let fix = failure.known_fix().unwrap_or_default().to_owned();
         Ok(Some(self.obstacle_failure(&problem).fix(fix)))
     }
 }

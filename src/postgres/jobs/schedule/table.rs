@@ -241,7 +241,7 @@ impl ScheduleTable {
         });
         let replaced = self.described_outbox().map(Table::replaced_columns).unwrap_or_default();
         let replaced_keys = replaced.iter().filter(|it| it.is_key).map(|it| it.name);
-        let last_old_xids = replaced.iter().map(|it| it.last_old_xid.to_string());
+        let replaced_times = replaced.iter().map(|it| it.replaced_at_micros.to_string());
         let (former_names, current_names): (Vec<_>, Vec<_>) =
             self.renamed_columns().into_iter().unzip();
         // This is the database role, which `$role$` needs as a string literal and `$grantee$` as an identifier.
@@ -271,7 +271,7 @@ impl ScheduleTable {
                 ("$described_columns$", &text_array(described_columns)),
                 ("$replaced_names$", &text_array(replaced.iter().map(|it| it.name))),
                 ("$replaced_keys$", &text_array(replaced_keys)),
-                ("$last_old_xids$", &text_array(last_old_xids)),
+                ("$replaced_times$", &text_array(replaced_times)),
                 ("$former_names$", &text_array(former_names)),
                 ("$current_names$", &text_array(current_names)),
                 ("$ids$", &text_array(self.candidate_columns(Role::Id))),

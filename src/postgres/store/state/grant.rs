@@ -1,7 +1,7 @@
 //! Decides whether the stream waits for the `SELECT` privilege that a table's backfill lacks.
 //!
 //! Waiting keeps later rows from overtaking the gap, but it stops the whole stream at the table's next row. The relay therefore
-//! does not wait for a new table that was published from its creation, and otherwise only for a grant that it can expect:
+//! waits only for a grant that it can expect:
 //!
 //! - A table that is configured by name waits indefinitely, because no relay starts without that privilege.
 //! - A table that matches a pattern may stream without it. It waits only while its pin has a [`GrantWait`].
@@ -15,7 +15,7 @@ use crate::primitives::timestamp::Timestamp;
 /// This exceeds the minute that the catalog can take to show a grant through a role membership.
 const MAX_GRANT_WAIT_MICROS: i64 = 90 * 1_000_000;
 
-/// The wait of a new table. It is stored, so that a restart neither ends nor extends it.
+/// The wait of a new table that matches a pattern. It is stored, so that a restart neither ends nor extends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GrantWait {
@@ -23,33 +23,12 @@ pub enum GrantWait {
     Undecided,
     /// The table waits until the server's clock reaches this time.
     Until(Timestamp),
-    /// The table is configured by name, but does not wait, because it was published from its creation. A later gap ends this exception.
-    Unneeded,
-}
-
-impl GrantWait {
-    /// Returns the initial wait of a table that a streaming relay sees for the first time.
-    pub(super) fn of_new_table(table: &Table) -> Option<Self> {
-        if !table.lacks_only_grant() {
-            return None;
-        }
-        if !table.is_named {
-            return Some(Self::Undecided);
-        }
-        let was_always_published = table.fingerprint.is_some() && !table.is_published_late;
-        was_always_published.then_some(Self::Unneeded)
-    }
 }
 
 impl State {
     /// Whether a pinned table lacks a grant for which the stream should wait.
     pub fn awaits_grant(&self, table: &Table) -> bool {
-        let should_wait = match self.grant_wait(table) {
-            Some(GrantWait::Undecided | GrantWait::Until(_)) => true,
-            Some(GrantWait::Unneeded) => false,
-            None => table.is_named,
-        };
-        should_wait && table.lacks_only_grant()
+        table.lacks_only_grant() && (table.is_named || self.grant_wait(table).is_some())
     }
 
     /// Starts and ends the waits of the tables that match a pattern. `now` is the server's time.

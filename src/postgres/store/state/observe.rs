@@ -156,7 +156,8 @@ impl State {
                 None
             } else {
                 let is_streamed = self.checkpoint.source == Source::Slot;
-                let grant_wait = if is_streamed { GrantWait::of_new_table(table) } else { None };
+                let may_wait = is_streamed && !table.is_named && table.lacks_only_grant();
+                let grant_wait = may_wait.then_some(GrantWait::Undecided);
                 Some(Pin { grant_wait, ..Pin::new(Repair::Backfill, "it is new to the relay") })
             };
             let entry = TableEntry::new(table, Progress::default(), pin);

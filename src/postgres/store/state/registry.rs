@@ -147,7 +147,7 @@ pub struct Pin {
     /// instead of this table's progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inherited: Vec<InheritedProgress>,
-    /// Says whether the stream waits for the `SELECT` privilege on a new table. With `None`, only a table that is configured by name waits.
+    /// Is set while the stream may wait for the `SELECT` privilege on a new table that matches a pattern.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grant_wait: Option<GrantWait>,
 }

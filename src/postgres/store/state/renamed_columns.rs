@@ -4,31 +4,20 @@
 //! As in the configuration, a name means the column that has it now, or else the one that had it. If the meaning is in doubt, the
 //! condition is left to fail, because a wrong guess would exclude rows from a backfill.
 
-use std::collections::BTreeMap;
-
 use postgres_protocol::escape::escape_identifier;
 
 use crate::postgres::table::Table;
 
 /// Returns `condition` in a form that applies to the table's current columns. It is unchanged unless it uses a former name.
 pub(super) fn follow_renames(condition: &str, table: &Table) -> String {
-    let mut columns_by_former_name: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for column in &table.shape.columns {
-        for former in table.resolver.history().former_names(&column.name) {
-            if !table.has_column(former) && mentions(condition, former) {
-                columns_by_former_name.entry(former).or_default().push(&column.name);
-            }
-        }
-    }
-
+    let history = table.resolver.history();
     let mut aliases = Vec::new();
-    for (former, columns) in columns_by_former_name {
-        if let [current] = columns.as_slice() {
-            aliases.push(format!(
-                "{} AS {}",
-                escape_identifier(current),
-                escape_identifier(former)
-            ));
+    for column in &table.shape.columns {
+        for former in history.former_names(&column.name) {
+            if mentions(condition, former) && !history.was_name_reused(former) {
+                let current = escape_identifier(&column.name);
+                aliases.push(format!("{current} AS {}", escape_identifier(former)));
+            }
         }
     }
     if aliases.is_empty() || may_query_own_table(condition, table) {

@@ -8,7 +8,9 @@ use crate::primitives::failure::Failure;
 pub struct ReplacedColumn<'a> {
     pub name: &'a str,
     /// The ID of the last transaction that may have written to the earlier column.
-    pub last_old_xid: u32,
+    last_old_xid: u32,
+    /// The server's time when the relay noticed the replacement, in microseconds since 1970.
+    pub replaced_at_micros: i64,
     /// Whether the column is the aggregate ID, or `order_by` names it.
     pub is_key: bool,
 }
@@ -20,9 +22,11 @@ impl Table {
     }
 
     pub fn replaced_columns(&self) -> Vec<ReplacedColumn<'_>> {
+        let history = self.resolver.history();
         let mut replaced = Vec::new();
         for (index, column) in self.columns.iter().enumerate() {
-            let Some(replaced_at) = self.resolver.history().replaced_at.get(&column.number) else {
+            let Some(replaced_at) = history.replaced_at.get(&column.number) else { continue };
+            let Some(&replaced_at_micros) = history.replaced_at_micros.get(&column.number) else {
                 continue;
             };
             let is_aggregate_id = matches!(self.shape.role(Role::AggregateId), RoleSource::Column(it) if *it == index);
@@ -34,6 +38,7 @@ impl Table {
             let candidate = ReplacedColumn {
                 name: &column.name,
                 last_old_xid: (*replaced_at as u32).wrapping_sub(1),
+                replaced_at_micros,
                 is_key: is_aggregate_id || is_in_order_by,
             };
             if self.lost_values_failure(std::slice::from_ref(&candidate)).is_some() {

@@ -345,6 +345,16 @@ fn one_fix_keeps_swapped_names_apart_after_one_of_them_is_renamed() {
 }
 
 #[test]
+fn dropping_one_of_two_swapped_columns_does_not_bind_both_names_to_the_other() {
+    let mut model = Model::new();
+    model.swap("order_id", "tenant");
+    model.observe();
+    model.drop_column("tenant");
+    let row = model.write_row();
+    model.release(&row, "former_columns: {tenant: null}");
+}
+
+#[test]
 fn a_row_from_before_a_decided_swap_survives_a_later_rename() {
     let mut model = Model::new();
     let old_row = model.write_row();

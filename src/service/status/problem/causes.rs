@@ -348,7 +348,7 @@ fn column_problems(columns: &ColumnReport) -> Vec<Problem> {
             &columns.holds,
             "new events of this table wait until an operator acts",
         ),
-        (Kind::RenamedColumn, &columns.outdated_names, "delivery is unaffected"),
+        (Kind::RenamedColumn, &columns.outdated_names, "delivery continues"),
     ] {
         for (table, advice) in found {
             let problem = Problem::from_advice(kind, Warning, advice.clone(), effect);

@@ -14,7 +14,6 @@ use crate::support::{Relay, code_spans};
 scenarios!(
     a_replaced_table_keeps_its_order_however_it_is_repaired,
     a_new_tenant_waits_for_its_grant_until_one_has_gone_without,
-    a_replaced_table_waits_only_once_it_has_a_gap,
     column_grants_do_not_stall_the_stream,
 );
 
@@ -84,26 +83,6 @@ async fn a_new_tenant_waits_for_its_grant_until_one_has_gone_without(
     // The relay now expects no grant for further tenants.
     add_tenant_with_gap(&fixture, "outbox_4", 4).await;
     expect_first_deliveries(&relay, &[1, 2, 3, 5]).await
-}
-
-async fn a_replaced_table_waits_only_once_it_has_a_gap(fixture: Fixture) -> ScenarioResult {
-    fixture.run_sql(UNPUBLISH_OUTBOX).await;
-    fixture.run_sql("ALTER TABLE outbox RENAME TO original").await;
-    fixture.run_sql("CREATE TABLE outbox (LIKE original INCLUDING ALL)").await;
-    fixture.admin_command(&["init"]);
-    let mut relay = fixture.start_relay().await;
-    fixture.insert_event(1).await;
-    fixture.wait_processed().await;
-
-    fixture.run_sql(&format!("{REPLACE_OUTBOX}; {PUBLISH_OUTBOX}")).await;
-    fixture.insert_event(2).await;
-    expect_first_deliveries(&relay, &[1, 2]).await?;
-
-    let missed_insert = insert_event_sql("outbox", 3);
-    fixture.run_sql(&format!("{UNPUBLISH_OUTBOX}; {missed_insert}; {PUBLISH_OUTBOX}")).await;
-    fixture.insert_event(4).await;
-    run_printed_fix(&fixture, &mut relay, "cannot read all its rows").await;
-    expect_first_deliveries(&relay, &[1, 2, 3, 4]).await
 }
 
 async fn column_grants_do_not_stall_the_stream(fixture: Fixture) -> ScenarioResult {

@@ -95,6 +95,10 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
         };
         let status = relay.wait_status("the fix", has_fix).await;
         assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
+        // An update must not make the old row count as written after the migration.
+        fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = deliver_at")).await;
+        let check = Relay::command(&fixture.settings, &["check"]);
+        assert!(check.stdout.contains(&fill_in), "{}", check.stdout);
 
         if accepts_null {
             let fix = problem(&status, "schedule_failed").unwrap()["fix"].as_str().unwrap();
