@@ -6,6 +6,7 @@
 //! After a timeout, [`diagnose`] checks the database and the sinks for the likely cause of the delay.
 
 mod diagnosis;
+mod renamed_tables;
 
 use std::time::Duration;
 
@@ -221,7 +222,14 @@ impl CommittedEvents {
             let shard_obstacle = if will_recover {
                 Some(format!("slot `{}` is invalid and not recovered yet", view.stored.row.slot))
             } else {
-                check_settled(session, &view, rows, self.wal_end).await?.or(missing_table)
+                let unsettled =
+                    check_settled(session, &view, rows, self.wal_end).await?.or(missing_table);
+                // A slot delivers the rows of a renamed table, so its position already accounts for them.
+                if unsettled.is_none() && view.state.checkpoint.source == Source::Tables {
+                    renamed_tables::check(session, source, &view).await?
+                } else {
+                    unsettled
+                }
             };
             if obstacle.is_none() {
                 obstacle = shard_obstacle;

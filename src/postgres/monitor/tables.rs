@@ -101,6 +101,12 @@ impl TableMonitor {
             return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
         }
 
+        // A new read error can come from a change that `is_stale` misses, such as one to the columns of a table that matches a pattern.
+        if let Some((cached, state)) = self.cached_gaps.as_ref().zip(stored.current_state())
+            && read_errors(&cached.registry).ne(read_errors(&state.registry))
+        {
+            self.catalog = None;
+        }
         // The cached table descriptions are reused unless the set of tables or their definitions have changed.
         let (catalog, _) = match self.catalog.take() {
             Some((catalog, oids))
@@ -184,4 +190,9 @@ fn running_backfills(
         Some((table.oid, (rows_done, rows_total)))
     });
     running.collect()
+}
+
+/// Returns the message and the fix of each pinned table whose last read has failed.
+fn read_errors(registry: &Registry) -> impl Iterator<Item = &(String, String)> {
+    registry.tables.values().filter_map(|entry| entry.pin.as_ref()?.error.as_ref())
 }

@@ -27,6 +27,7 @@
 //! | `marks` | Sets the status column of settled rows |
 //! | `adoption` | Marks the rows that must not be sent when the relay starts to poll a table by its status column |
 //! | `polled_table`, `tables` | Hold each table's cursor and failures, and keep its description current |
+//! | `replaced` | Drains a table that was renamed aside, before the one that has taken its name is read |
 //! | `partitions` | Records which partitions a round has read, in case one is detached later |
 //! | `audit` | Searches for rows that polling by transaction ID cannot find. It is unrelated to the audit of receipts |
 //! | `wakeup` | Wakes the poller on a `NOTIFY`. A `WakeupTrigger` names the triggers that send it |
@@ -48,6 +49,7 @@ mod prefilter;
 mod wakeup;
 mod shutdown;
 mod poller;
+mod replaced;
 mod tables;
 mod adoption;
 mod partitions;

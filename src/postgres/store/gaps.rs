@@ -56,6 +56,21 @@ impl State {
             let is_configured = catalog.tables.contains_key(oid);
             let (reason, fix) = match is_configured {
                 true => self.explain_pin(source, table, pin, role),
+                false if self.waiting_successor(source, catalog, *oid).is_some() => {
+                    let reason =
+                        format!("`{}` has replaced it, and waits for its rows", entry.name);
+                    match &pin.error {
+                        Some((error, fix)) => (format!("{reason}; {error}"), Some(fix.clone())),
+                        None => (reason, None),
+                    }
+                }
+                false if entry.is_superseded => (
+                    format!(
+                        "it is not in this relay's configuration, because `{}` has replaced it",
+                        entry.name
+                    ),
+                    Some(Self::superseded_table_fix(table)),
+                ),
                 false => (
                     "it is not in this relay's configuration".to_owned(),
                     Some(format!(
@@ -69,6 +84,15 @@ impl State {
             }
         }
         gaps
+    }
+
+    /// Returns the fix for unprocessed rows in a replaced table whose successor no longer waits for them.
+    pub fn superseded_table_fix(table: &Table) -> String {
+        format!(
+            "list `{}` in `source.postgres.tables`, which sends its rows after newer events of their keys, \
+             or stop relaying it with `{INIT} --prune`",
+            table.name
+        )
     }
 
     /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced within the last hour.

@@ -24,6 +24,7 @@
 //! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
 //! | `renamed_columns` | Keeps stored SQL conditions working after their columns were renamed |
 //! | `partitions` | Preserves the progress of a polled partition that is detached from its table |
+//! | `replacement` | Decides whether a polled table that was renamed aside is drained before the one that has taken its name |
 //! | `horizon`, `exemption` | Record which rows need no receipt |
 //! | `deployment` | Records whether the relay is configured or a trial, and which sinks it has |
 
@@ -36,6 +37,7 @@ mod exemption;
 mod renamed_columns;
 mod predicate;
 mod partitions;
+mod replacement;
 mod observe;
 mod repeat;
 mod action;
@@ -161,13 +163,19 @@ impl State {
 
     /// Records why a pinned table cannot be read.
     pub fn set_read_error(&mut self, oid: u32, failure: &Failure) {
+        let error = self.describe_read_error(oid, failure);
+        self.edit_pin(oid, |pin| pin.error = Some(error));
+    }
+
+    /// Returns the message and the fix that [`Self::set_read_error`] stores.
+    pub fn describe_read_error(&self, oid: u32, failure: &Failure) -> (String, String) {
         // If the read failed on a missing column, add a fix that quotes the table's stored SQL conditions, which may use that column.
         let failure = self.with_undefined_column_fix(oid, failure.clone());
         let fix = failure.known_fix().map_or_else(
             || format!("the relay retries; if this persists, run `{CHECK}`"),
             str::to_owned,
         );
-        self.edit_pin(oid, |pin| pin.error = Some((failure.to_string(), fix)));
+        (failure.to_string(), fix)
     }
 
     pub fn pin_all(&mut self, repair: Repair, reason: &str) {

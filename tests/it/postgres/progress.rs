@@ -16,6 +16,7 @@
 //! | `preflight` | What `check` and a reload say about a switch to polling, a copy on the same server, and a column hold |
 //! | `existing_rows` | The selection of the rows that precede the relay's setup, with `init --existing` |
 //! | `polling` | Polling on servers with restricted functions, and of locked or altered tables |
+//! | `polled_migrations` | A polled table that is replaced, or whose columns change repeatedly, while it has undelivered rows |
 //! | `parked` | Parked and skipped events across restores, backfills and renames |
 //! | `repeated_reads` | A backfill that reads the rows of parked and skipped events again |
 //! | `database_defaults` | Polling with unusual database settings, and with a cached sequence |
@@ -62,6 +63,7 @@ mod database_copies;
 mod preflight;
 mod existing_rows;
 mod polling;
+mod polled_migrations;
 mod parked;
 mod repeated_reads;
 mod database_defaults;

@@ -116,6 +116,7 @@ impl Poller {
         let state = &self.feed.ledger.state;
         let wanted = self.pinned_tables().filter(|table| {
             self.needs_backfill(table)
+                && !self.replaced.holds_back(table)
                 && state.backfill_target(&self.polling.source, table).is_none()
         });
         let wanted = wanted.map(|table| (Arc::clone(table), SurveyGoal::Target)).collect();
@@ -143,13 +144,15 @@ impl Poller {
 
     /// Stores the failure in the table's pin, and logs it unless the pin already has an error.
     fn note_survey_error(&mut self, table: &Table, failure: &Failure) {
+        let mut failure = failure.clone();
+        if !table.may_select() {
+            failure = failure.fix(table.select_fix(&self.polling.settings.user));
+        }
         if self.feed.ledger.state.pin_of(table.oid).is_some_and(|pin| pin.error.is_none()) {
-            let grants =
-                (!table.may_select()).then(|| table.select_fix(&self.polling.settings.user));
-            let fix = grants.as_deref().or(failure.known_fix());
+            let fix = failure.known_fix();
             tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unpublished");
         }
-        self.record_pin_error(table.oid, failure);
+        self.record_pin_error(table.oid, &failure);
     }
 
     /// Reads and sends the table's next page, and records the new cursor or the end of the backfill.

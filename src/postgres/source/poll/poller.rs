@@ -22,6 +22,7 @@ use super::feed::Feed;
 use super::new_slot::NewSlot;
 use super::polled_table::{PolledTables, StoredCopies};
 use super::prefilter::Prefilter;
+use super::replaced::ReplacedTables;
 use super::round::Round;
 use super::shutdown::wait_for_shutdown;
 use super::wakeup::Wakeup;
@@ -57,6 +58,8 @@ pub(super) struct Poller {
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh_catalog: bool,
     pub(super) tables: PolledTables,
+    /// The tables in `catalog` that were renamed aside, and are drained before those that have taken their names.
+    pub(super) replaced: ReplacedTables,
     /// Whether the poller must end this session and request a new one. Before a table is read again from an earlier point, the parked
     /// events that the read will repeat must be removed from the store, or older events would be queued behind them. That removal happens
     /// only at the start of a session.
@@ -98,6 +101,7 @@ impl Poller {
         let kept_copies = std::mem::take(&mut polling.parked_digests);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
+            replaced: ReplacedTables::default(),
             must_reopen: false,
             backfills: Backfills::new(surveys),
             round: Round::resume(&feed.ledger.state, &catalog),
@@ -189,6 +193,9 @@ impl Poller {
         if self.needs_new_session() {
             return self.request_new_session(session).await;
         }
+        if self.round.is_none() && !self.must_refresh_catalog {
+            self.release_successors(session).await?;
+        }
         if self.must_refresh_catalog {
             self.refresh_catalog(session).await?;
             return Ok(());
@@ -218,7 +225,7 @@ impl Poller {
             state.action(&self.polling.source, &self.catalog),
             SessionAction::Stream | SessionAction::Drain
         ) || self.must_reopen
-            || !state.renames(&self.catalog).is_empty()
+            || state.renames(&self.catalog).iter().any(|(oid, ..)| !self.replaced.contains(*oid))
     }
 
     /// Reports that nothing more is read. Once all events are settled, it stores the progress and requests a new session.

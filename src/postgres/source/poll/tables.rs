@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use super::is_table_specific;
 use super::polled_table::AfterFailedRead;
 use super::poller::Poller;
+use super::replaced::ReplacedTables;
 use crate::config::SourceMode;
 use crate::outbox::MISSING_COLUMN_CODE;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
@@ -28,7 +29,10 @@ impl Poller {
     pub(super) async fn refresh_catalog(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let source = self.polling.source.clone();
         let ledger = &mut self.feed.ledger;
-        let catalog = Arc::new(Catalog::read(session, &source, ledger.state.table_oids()).await?);
+        let mut catalog = Catalog::read(session, &source, ledger.state.table_oids()).await?;
+        let replaced = ReplacedTables::read(session, &source, &ledger.state, &catalog).await?;
+        catalog.tables.extend(replaced.tables().map(|table| (table.oid, Arc::clone(table))));
+        let catalog = Arc::new(catalog);
         // Fail if a table that is configured by name is missing, or if a column that assigns rows to shards has changed.
         catalog.require_named(&source)?;
         shards::verify_keys(&ledger.state, &catalog)?;
@@ -37,7 +41,13 @@ impl Poller {
             self.wakeup.sync_listener(session, &self.polling).await?;
         }
 
-        if catalog.has_changed_columns_since(&self.catalog) {
+        let was_just_replaced = |table: &Arc<Table>| {
+            self.catalog.tables.get(&table.oid).is_some_and(|before| before.name != table.name)
+        };
+        if replaced.tables().any(was_just_replaced) {
+            // The rows in flight can no longer be marked under the table's former name. A new session reads them again, in order.
+            self.must_reopen = true;
+        } else if catalog.has_changed_columns_since(&self.catalog) {
             ledger.follow_renamed_columns(&catalog);
             self.must_reopen = true;
         }
@@ -75,6 +85,7 @@ impl Poller {
             .collect();
 
         self.catalog = Arc::clone(&catalog);
+        self.replaced = replaced;
         self.must_refresh_catalog = false;
         if observed != ledger.state {
             ledger.record(move |state| state.reconcile(&source, &catalog));
@@ -94,8 +105,9 @@ impl Poller {
             .filter(|table| self.feed.ledger.state.pin_of(table.oid).is_some())
     }
 
+    /// Whether the table waits for the retry of a failed read, or for the rows of a table that it has replaced.
     pub(super) fn is_suspended(&self, table: &Table) -> bool {
-        !self.tables.is_readable(table.oid, Instant::now())
+        !self.tables.is_readable(table.oid, Instant::now()) || self.replaced.holds_back(table)
     }
 
     /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay that is
@@ -131,6 +143,9 @@ impl Poller {
                 let polled = self.tables.entry(oid);
                 if polled.was_suspended() {
                     info!(table = %table.name, "polling of a suspended table has resumed");
+                }
+                // The error may also come from an earlier session.
+                if self.feed.ledger.state.pin_of(oid).is_some_and(|pin| pin.error.is_some()) {
                     self.feed
                         .ledger
                         .record(move |state| state.edit_pin(oid, |pin| pin.error = None));
@@ -194,13 +209,12 @@ impl Poller {
         self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 
-    /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same message.
+    /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same message and fix.
     pub(super) fn record_pin_error(&mut self, oid: u32, failure: &Failure) {
-        let current_pin = self.feed.ledger.state.pin_of(oid).cloned();
-        let failure = failure.clone();
-        if current_pin
-            .is_some_and(|pin| pin.error.is_none_or(|(text, _)| text != failure.to_string()))
-        {
+        let failure = self.replaced.extend_fix(oid, failure.clone());
+        let state = &self.feed.ledger.state;
+        let error = Some(state.describe_read_error(oid, &failure));
+        if state.pin_of(oid).is_some_and(|pin| pin.error != error) {
             self.feed.ledger.record(move |state| state.set_read_error(oid, &failure));
         }
     }
@@ -208,9 +222,11 @@ impl Poller {
     /// Returns a recurring failure that stops all delivery, or the marking of delivered rows.
     pub(super) fn blocking_failure(&self) -> Option<Failure> {
         // A relay with a slot interrupts its stream for a backfill, so one failing table stops everything. A polling relay is stopped
-        // only if all tables fail.
+        // only if all tables fail, or wait for a replaced table that does.
+        let waiting_count = self.replaced.tables().count();
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot
-            || self.tables.recurring_failures().count() == self.catalog.tables.len();
+            || self.tables.recurring_failures().count() + waiting_count
+                >= self.catalog.tables.len();
         if stops_all && let Some(failure) = self.tables.recurring_failures().next() {
             return Some(failure.clone());
         }

@@ -75,7 +75,10 @@ impl State {
         }
 
         // A known table that is no longer configured may have become part of a configured one. Otherwise it is pinned.
-        for member in catalog.unconfigured.values() {
+        // The poller's catalog has a replaced table in both lists while it drains that table.
+        for member in
+            catalog.unconfigured.values().filter(|it| !catalog.tables.contains_key(&it.oid))
+        {
             if let Some(root) =
                 catalog.tables.values().find(|it| it.member_oids.contains(&member.oid))
             {
@@ -83,6 +86,13 @@ impl State {
             }
         }
         for oid in self.table_oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid)) {
+            if self.waiting_successor(source, catalog, oid).is_some() {
+                self.pin_for_drain(oid);
+                continue;
+            }
+            if self.successor(catalog, oid).is_some() {
+                self.supersede(oid);
+            }
             // If the stored name is still configured but no longer leads to this OID, the table was renamed.
             let is_renamed = self.entry(oid).is_some_and(|entry| is_listed(source, &entry.name));
             self.pin(
@@ -195,6 +205,7 @@ impl State {
                 leftovers.update_column_name(table);
             }
 
+            entry.is_superseded = false;
             entry.order = table.order_attnum();
             entry.xid_column = Some(table.xid_attnum());
             entry.fingerprint.clone_from(&table.fingerprint);

@@ -92,6 +92,9 @@ pub struct TableEntry {
     /// If this table is a detached partition, the OID and name of its former parent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detached_from: Option<(u32, TableName)>,
+    /// Whether another table has taken this one's name, and no longer waits for this one's rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_superseded: bool,
     /// The SQL condition for the rows that are this relay's events. It still applies after the publication is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
@@ -251,6 +254,7 @@ impl TableEntry {
             xid_column: Some(table.xid_attnum()),
             partitions: Partitions::new(),
             detached_from: None,
+            is_superseded: false,
             filter,
             key: table.valid_shard_key().cloned(),
             mark: None,

@@ -1,0 +1,67 @@
+//! Keeps `pgoutbox wait` from overlooking the rows of a polled table that a migration has renamed aside.
+
+use crate::config::PostgresConfig;
+use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::replication::quote::text_array;
+use crate::postgres::store::RelayView;
+use crate::postgres::store::state::State;
+use crate::postgres::table::Catalog;
+use crate::primitives::failure::Failure;
+
+const ERROR_CONTEXT: &str = "checking for undelivered rows in renamed tables";
+
+/// Returns an obstacle while a table that had a configured name may have undelivered rows. Fails if the relay will not read those rows.
+/// Call this after checking the configured tables.
+pub(super) async fn check(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    RelayView { state, catalog, .. }: &RelayView,
+) -> Result<Option<String>, Failure> {
+    for table in catalog.unconfigured.values() {
+        let Some(entry) = state.entry(table.oid) else { continue };
+        let had_configured_name =
+            source.table_config(&entry.name.schema, &entry.name.table).is_some();
+        let is_read_through_parent =
+            catalog.tables.values().any(|it| it.member_oids.contains(&table.oid));
+        if !had_configured_name || is_read_through_parent {
+            continue;
+        }
+
+        let subject = format!("table `{}`, which was renamed to `{}`,", entry.name, table.name);
+        if !table.may_select() {
+            // An archived table often loses its grants, which matters only while the relay still has to drain it.
+            if state.waiting_successor(source, catalog, table.oid).is_some() {
+                return Ok(Some(format!(
+                    "{subject} cannot be read, and may have undelivered rows"
+                )));
+            }
+            continue;
+        }
+        let sql =
+            format!("SELECT FROM {} WHERE {} LIMIT 1", table.name.sql(), state.pending_sql(table));
+        if session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await? {
+            let message = format!("{subject} has undelivered rows");
+            if entry.is_superseded {
+                return Err(Failure::fixable(message).fix(State::superseded_table_fix(table)));
+            }
+            return Ok(Some(message));
+        }
+    }
+
+    // The checks refer to tables by name, so after a concurrent migration they may have read a new, empty table.
+    let was_renamed = has_outdated_name(session, catalog).await?;
+    Ok(was_renamed.then(|| "a table was renamed during the check".to_owned()))
+}
+
+/// Whether a configured table has been renamed since `catalog` was read.
+async fn has_outdated_name(session: &SqlSession, catalog: &Catalog) -> Result<bool, Failure> {
+    let oids: Vec<u32> = catalog.tables.keys().copied().collect();
+    let sql = format!(
+        "SELECT FROM unnest(ARRAY{oids:?}::oid[], {}::text[], {}::text[]) AS known (table_oid, schema_name, table_name)
+         JOIN pg_class ON pg_class.oid = table_oid JOIN pg_namespace ON pg_namespace.oid = relnamespace
+         WHERE nspname <> schema_name::name OR relname <> table_name::name",
+        text_array(catalog.tables.values().map(|it| &*it.name.schema)),
+        text_array(catalog.tables.values().map(|it| &*it.name.table))
+    );
+    session.has_rows(ERROR_CONTEXT, Limits::INHERITED, &sql).await
+}

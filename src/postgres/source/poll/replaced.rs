@@ -1,0 +1,130 @@
+//! Drains a table that a migration has renamed aside, before the poller reads the *successor* that has taken its name.
+//!
+//! The replaced table joins the poller's catalog, and is read like any other. Its events keep the former name, so they share their routes,
+//! ordering keys and parked queues with the successor's. The successor is new, and therefore pinned, so leaving it unread loses no row.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tracing::info;
+
+use super::poller::Poller;
+use super::probe::probe_for_rows;
+use crate::config::{PostgresConfig, TableConfig};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::advice::INIT;
+use crate::primitives::failure::Failure;
+
+/// The replaced tables that are being drained, by their former names.
+#[derive(Debug, Default)]
+pub(super) struct ReplacedTables(BTreeMap<TableName, Arc<Table>>);
+
+impl ReplacedTables {
+    /// Finds the tables to drain. Of several that have had the same name, it takes only the oldest, which has the lowest OID.
+    pub(super) async fn read(
+        session: &SqlSession,
+        source: &PostgresConfig,
+        state: &State,
+        catalog: &Catalog,
+    ) -> Result<Self, Failure> {
+        let mut replaced = Self::default();
+        for table in catalog.unconfigured.values() {
+            if let Some(successor) = state.waiting_successor(source, catalog, table.oid)
+                && !replaced.holds_back(successor)
+            {
+                let described =
+                    Box::pin(describe_as(session, source, table, &successor.name)).await?;
+                replaced.0.insert(successor.name.clone(), described);
+            }
+        }
+        Ok(replaced)
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        self.0.values()
+    }
+
+    pub(super) fn contains(&self, oid: u32) -> bool {
+        self.tables().any(|table| table.oid == oid)
+    }
+
+    /// Whether `table` is a successor that must not be read yet.
+    pub(super) fn holds_back(&self, table: &Table) -> bool {
+        self.0.contains_key(&table.name)
+    }
+
+    /// If the table `oid` is being drained, adds to the fix of its failed read that the successor waits, and how to release it.
+    pub(super) fn extend_fix(&self, oid: u32, failure: Failure) -> Failure {
+        let Some((former_name, table)) = self.0.iter().find(|(_, table)| table.oid == oid) else {
+            return failure;
+        };
+        let fix = format!(
+            "{}; `{}` is read with the settings of `{former_name}`, which has replaced it and waits for it; \
+             to give up any unsent rows instead, run `{INIT} --prune`",
+            failure.known_fix().unwrap_or("the relay retries"),
+            table.name
+        );
+        failure.fix(fix)
+    }
+}
+
+impl Poller {
+    /// Releases the successors of the replaced tables that have no rows left to send. A row that is polled by its status column counts
+    /// until it is marked. The ledger stores the release only once the table's events are settled.
+    pub(super) async fn release_successors(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        let state = &self.feed.ledger.state;
+        let probed: Vec<(&Table, String)> = self
+            .replaced
+            .tables()
+            .map(|table| (&**table, state.unprocessed_sql(table).to_string()))
+            .collect();
+        let has_rows = probe_for_rows(session, &probed).await?;
+
+        for table in self.replaced.tables() {
+            let oid = table.oid;
+            if has_rows.get(&oid) == Some(&false) {
+                info!(table = %table.name, "a replaced table has no rows left to read; polling its successor");
+                self.feed.ledger.record(move |state| state.supersede(oid));
+                self.must_refresh_catalog = true;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Describes `table` with the settings and routes of `former_name`. Its events get that name, whereas SQL uses the current one.
+async fn describe_as(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    table: &Table,
+    former_name: &TableName,
+) -> Result<Arc<Table>, Failure> {
+    let config = TableConfig {
+        schema: table.name.schema.clone(),
+        table: table.name.table.clone(),
+        ..source.table(&former_name.schema, &former_name.table).unwrap_or_default()
+    };
+    // The routes decide which columns the table needs, so those of the former name must apply to the current one.
+    let qualified_name = former_name.to_string();
+    let routes = source.routes.iter().filter(|route| route.matches_table(&qualified_name));
+    let routes = routes.cloned().map(|mut route| {
+        route.matches.retain(|condition| !condition.tests_table_name());
+        route
+    });
+    let source = PostgresConfig { routes: routes.collect(), ..source.clone() };
+
+    let found = Catalog::read_table(session, &source, &config).await?;
+    let Some(found) = found.filter(|found| found.oid == table.oid) else {
+        return Err(Failure::transient(format!("table `{}` was renamed or dropped", table.name)));
+    };
+    let mut described = Arc::unwrap_or_clone(found);
+    // The configuration does not name this table, so a failed read suspends it instead of halting the relay.
+    described.is_named = false;
+    let shape = Arc::make_mut(&mut described.shape);
+    shape.schema.clone_from(&former_name.schema);
+    shape.table.clone_from(&former_name.table);
+    Ok(Arc::new(described))
+}

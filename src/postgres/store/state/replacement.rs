@@ -1,0 +1,54 @@
+//! Decides what happens to a table that a migration has renamed aside, and whose name another table, its *successor*, has taken.
+//!
+//! A polling relay *drains* the replaced table: it sends the remaining rows before it reads the successor. Afterwards the table is
+//! *superseded*, and is not read again, because its rows would follow newer events of their keys. It is superseded at once if a slot
+//! delivers its rows, or if an earlier release has already read the successor.
+
+use super::{Repair, Source, State};
+use crate::config::{PostgresConfig, SourceMode};
+use crate::postgres::table::{Catalog, Table};
+
+impl State {
+    /// Returns the successor that must not be read until the unconfigured table `oid` is drained.
+    pub fn waiting_successor<'a>(
+        &self,
+        source: &PostgresConfig,
+        catalog: &'a Catalog,
+        oid: u32,
+    ) -> Option<&'a Table> {
+        let is_polling =
+            source.mode == SourceMode::Table && self.checkpoint.source == Source::Tables;
+        if !is_polling || self.entry(oid)?.is_superseded {
+            return None;
+        }
+        let successor = self.successor(catalog, oid)?;
+        // A new table stays pinned for a backfill until it has been read.
+        let is_unread = self.entry(successor.oid).is_none()
+            || self.pin_of(successor.oid).is_some_and(|pin| pin.repair > Repair::Poll);
+        is_unread.then_some(successor)
+    }
+
+    /// Returns the configured table that has taken the stored name of the table `oid`. A table that has become a partition has no
+    /// successor, because its rows are read through its parent.
+    pub(super) fn successor<'a>(&self, catalog: &'a Catalog, oid: u32) -> Option<&'a Table> {
+        let name = &self.entry(oid)?.name;
+        if catalog.tables.values().any(|table| table.member_oids.contains(&oid)) {
+            return None;
+        }
+        catalog.tables.values().find(|table| table.name == *name).map(AsRef::as_ref)
+    }
+
+    /// Pins a replaced table until the poller reads it. Its cursors stay valid, so a restart does not repeat the settled rows.
+    pub(super) fn pin_for_drain(&mut self, oid: u32) {
+        if self.pin_of(oid).is_none() {
+            let round = self.checkpoint.round.clone();
+            self.pin(oid, Repair::Poll, "another table has taken its name");
+            self.checkpoint.round = round;
+        }
+    }
+
+    /// Records that the successor of the replaced table `oid` no longer waits for it.
+    pub fn supersede(&mut self, oid: u32) {
+        self.edit_entry(oid, |entry| entry.is_superseded = true);
+    }
+}

@@ -1,0 +1,138 @@
+//! Tests migrations of a polled outbox that still has undelivered rows: a replacement of the table, and successive column changes.
+
+use std::process::Output;
+
+use super::fixture::{
+    Fixture, ScenarioResult, delivered_numbers, expect_equal, expect_first_deliveries,
+    insert_event_sql,
+};
+use crate::support::{Relay, code_spans};
+
+scenarios!(
+    replaced_tables_are_drained_before_their_successors,
+    a_successor_waits_while_the_replaced_table_is_unreadable,
+    rows_that_an_earlier_release_has_passed_hold_nothing_back,
+    the_status_shows_the_current_fix_of_a_suspended_table,
+);
+
+async fn replaced_tables_are_drained_before_their_successors(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    replace_outbox(&fixture, "first_outbox").await;
+    expect_equal(&run_wait(&fixture, "0s").status.code(), &Some(1))?;
+
+    fixture.insert_event(2).await;
+    let relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[1, 2]).await?;
+
+    // The running relay cannot see event 3 before the replacement.
+    fixture.run_sql("BEGIN").await;
+    fixture.insert_event(3).await;
+    replace_outbox(&fixture, "second_outbox").await;
+    fixture.insert_event(4).await;
+    fixture.run_sql("COMMIT").await;
+    expect_first_deliveries(&relay, &[1, 2, 3, 4]).await?;
+
+    // This table is already drained when it is replaced.
+    replace_outbox(&fixture, "third_outbox").await;
+    fixture.insert_event(5).await;
+    expect_first_deliveries(&relay, &[1, 2, 3, 4, 5]).await?;
+    expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))
+}
+
+async fn a_successor_waits_while_the_replaced_table_is_unreadable(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.poll_by_status_column().await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    replace_outbox(&fixture, "replaced").await;
+    fixture.run_sql("REVOKE SELECT ON replaced FROM $name").await;
+    fixture.insert_event(2).await;
+
+    let mut relay = Relay::start(&fixture.settings);
+    let fix = wait_for_gap_fix(&mut relay, "GRANT SELECT").await;
+    for grant in code_spans(&fix).iter().filter(|span| span.starts_with("GRANT")) {
+        fixture.run_sql(grant).await;
+    }
+    expect_first_deliveries(&relay, &[1, 2]).await?;
+    expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))
+}
+
+async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    replace_outbox(&fixture, "replaced").await;
+    fixture.insert_event(2).await;
+    let mut relay = fixture.start_relay().await;
+    expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))?;
+    fixture
+        .wait_for_stored_state(
+            "registry #> ARRAY['tables', 'outbox'::regclass::oid::text, 'pin'] IS NULL",
+        )
+        .await;
+    assert!(relay.terminate().await.success());
+
+    // An earlier release left the old table's rows unsent, and did not record that it had moved on to the successor.
+    fixture.run_sql(&insert_event_sql("replaced", 1)).await;
+    fixture
+        .run_sql(
+            "UPDATE pgoutbox.relay
+         SET resend = resend #- ARRAY['tables', 'replaced'::regclass::oid::text, 'is_superseded'],
+             epoch = pg_current_xact_id()::text::bigint
+         WHERE slot LIKE '%/state'",
+        )
+        .await;
+    fixture.insert_event(3).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[3]).await?;
+
+    let output = run_wait(&fixture, "60s");
+    assert!(!output.status.success(), "{output:?}");
+    expect_equal(&String::from_utf8_lossy(&output.stderr).contains("public.replaced"), &true)
+}
+
+/// The message names only the first column that has lost its values, so the second migration changes nothing but the fix.
+async fn the_status_shows_the_current_fix_of_a_suspended_table(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.insert_event(1).await;
+    expect_first_deliveries(&relay, &[1]).await?;
+    fixture.wait_processed().await;
+
+    let insert = insert_event_sql("outbox", 2);
+    fixture.run_sql(&format!("{insert}; ALTER TABLE outbox DROP type, ADD type text")).await;
+    wait_for_gap_fix(&mut relay, "type: null").await;
+    fixture.run_sql("ALTER TABLE outbox DROP aggregate_id, ADD aggregate_id text").await;
+    wait_for_gap_fix(&mut relay, "aggregate_id: null").await;
+    expect_equal(&delivered_numbers(&relay), &[1])
+}
+
+/// Renames the outbox to `aside`, and creates an empty one under its name.
+async fn replace_outbox(fixture: &Fixture, aside: &str) {
+    fixture
+        .run_sql(&format!(
+        "ALTER TABLE outbox RENAME TO {aside}; CREATE TABLE outbox (LIKE {aside} INCLUDING ALL);
+         GRANT SELECT, UPDATE ON outbox TO $name"
+    ))
+        .await;
+}
+
+fn run_wait(fixture: &Fixture, timeout: &str) -> Output {
+    Relay::command(&fixture.settings, "wait", &["--timeout", timeout])
+}
+
+/// Waits until the fix of the first gap in the relay's status contains `text`, and returns that fix.
+async fn wait_for_gap_fix(relay: &mut Relay, text: &str) -> String {
+    let status = relay
+        .wait_status(text, |status| status["monitor"]["gaps"][0]["fix"].to_string().contains(text))
+        .await;
+    status["monitor"]["gaps"][0]["fix"].as_str().unwrap().to_owned()
+}
