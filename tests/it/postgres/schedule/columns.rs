@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
-use crate::admin::setup::run_command;
+use crate::admin::setup::check;
 use crate::support::{Relay, Server, code_spans};
 
 on_postgres!(
@@ -98,9 +98,8 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
         assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
         // An update must not make the old row count as written after the migration.
         fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = deliver_at")).await;
-        let check =
-            run_command(&fixture.settings.clone().with_free_http_port(), "check", &[]).await;
-        assert!(check.stdout.contains(&fill_in), "{}", check.stdout);
+        let report = check(&fixture.settings.clone().with_free_http_port()).await;
+        assert!(format!("{report:?}").contains(&fill_in), "{report:?}");
 
         if accepts_null {
             let fix = problem(&status, "schedule_failed").unwrap()["fix"].as_str().unwrap();
