@@ -89,7 +89,8 @@ async fn rows_that_an_earlier_release_has_passed_hold_nothing_back(
         )
         .await;
     fixture.insert_event(3).await;
-    expect_first_deliveries(&fixture.start_relay().await, &[3]).await?;
+    let relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[3]).await?;
 
     let output = run_wait(&fixture, "60s");
     assert!(!output.status.success(), "{output:?}");
