@@ -1,7 +1,7 @@
 //! Checks that a relay that switches to polling can first *drain* its slot: deliver the events that the slot still holds.
 //!
-//! `pgoutbox check` and a reload call [`check`]. A starting relay calls only [`require_no_messages`]. It finds the other obstacles by
-//! streaming, which still delivers the events that precede the removal of a publication.
+//! `pgoutbox check` and a reload call [`check`]. A starting relay calls only [`require_no_messages`]. It skips the login and
+//! publication checks, because streaming reveals those problems, and can still deliver the events from before a publication was dropped.
 
 use super::{Context, login};
 use crate::config::PostgresConfig;

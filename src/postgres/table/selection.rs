@@ -1,5 +1,5 @@
-//! Lists the tables for a command that may concern only some of them. A table whose events wait for a missing column, and which
-//! therefore has a *hold*, must fail a command that includes it, but no other.
+//! Lists the tables for a command that may concern only some of them. A table has a column *hold* while its events wait for a
+//! missing column. The hold fails a command only if the command selects that table.
 
 use std::sync::Arc;
 

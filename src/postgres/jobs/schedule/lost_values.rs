@@ -9,7 +9,7 @@ use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
-/// Lists the columns that have lost a value in the first due rows. It visits more rows than a round of the mover does.
+/// Lists the columns that have lost a value in the first due rows. Its limit exceeds the rows that one round moves to the outbox.
 const AFFECTED_COLUMNS: &str = "
 SELECT DISTINCT unnest(names) AS name FROM (
     (SELECT $lost_columns$ AS names FROM $schedule$ AS candidate

@@ -56,7 +56,7 @@ impl ReplacedTables {
         self.0.contains_key(&table.name)
     }
 
-    /// If the table `oid` is being drained, adds to the fix of its failed read that the successor waits, and how to release it.
+    /// If the table `oid` is being drained, extends the fix of `failure` to say that its successor is waiting, and how to release it.
     pub(super) fn extend_fix(&self, oid: u32, failure: Failure) -> Failure {
         let Some((former_name, table)) = self.0.iter().find(|(_, table)| table.oid == oid) else {
             return failure;
@@ -72,8 +72,8 @@ impl ReplacedTables {
 }
 
 impl Poller {
-    /// Releases the successors of the replaced tables that have no rows left to send. A row that is polled by its status column counts
-    /// until it is marked. The ledger stores the release only once the table's events are settled.
+    /// Releases the successors of the replaced tables that have no rows left to send. With polling by status column, a row counts
+    /// as unsent until it is marked. The ledger stores the release only once the table's events are settled.
     pub(super) async fn release_successors(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let state = &self.feed.ledger.state;
         let probed: Vec<(&Table, String)> = self

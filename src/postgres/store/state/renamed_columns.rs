@@ -1,6 +1,6 @@
 //! Lets a stored SQL condition, such as that of `init --existing-where`, keep working after its columns were renamed.
 //!
-//! An operator's SQL cannot be rewritten without parsing it, so `predicate` evaluates it in a subquery that supplies the former names.
+//! An operator's SQL cannot be rewritten without parsing it, so [`follow_renames`] wraps it in a subquery that supplies the former names.
 //! As in the configuration, a name means the column that has it now, or else the one that had it. If the meaning is in doubt, the
 //! condition is left to fail, because a wrong guess would exclude rows from a backfill.
 

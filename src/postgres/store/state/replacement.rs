@@ -2,7 +2,7 @@
 //!
 //! A polling relay *drains* the replaced table: it sends the remaining rows before it reads the successor. Afterwards the table is
 //! *superseded*, and is not read again, because its rows would follow newer events of their keys. It is superseded at once if a slot
-//! delivers its rows, or if an earlier release has already read the successor.
+//! delivers its rows, or if an earlier version of pgoutbox has already read the successor.
 
 use super::{Repair, Source, State};
 use crate::config::{PostgresConfig, SourceMode};
@@ -41,6 +41,7 @@ impl State {
     /// Pins a replaced table until the poller reads it. Its cursors stay valid, so a restart does not repeat the settled rows.
     pub(super) fn pin_for_drain(&mut self, oid: u32) {
         if self.pin_of(oid).is_none() {
+            // `pin` discards the table's cursors, so the cursor of the unfinished polling pass is saved and restored.
             let round = self.checkpoint.round.clone();
             self.pin(oid, Repair::Poll, "another table has taken its name");
             self.checkpoint.round = round;

@@ -1,8 +1,8 @@
 //! Finds the rows whose values a migration has not copied to a replacement column. Unlike a streamed row, a row that is read from
 //! the table has every current column, so it shows a *placeholder* there: NULL, or the default with which the column was added.
 //!
-//! A transaction ID that is newer than the column proves nothing. The application may still have written only the old column, a status
-//! mark changes `xmin`, and a transaction can get its ID after the migration's but write before it.
+//! A row can lack its value even if its transaction ID is newer than the migration's. The application may have written only the old column,
+//! setting the status column changes `xmin`, and a transaction can get its ID after the migration's but write before it.
 
 use crate::outbox::{Tuple, Value};
 
@@ -27,11 +27,11 @@ pub(super) struct Replacement<'a> {
     pub(super) name: &'a str,
     /// The column's position in a row.
     pub(super) index: usize,
-    /// The positions of the columns that it has displaced. It is `None` if an earlier column is gone.
+    /// The positions of the old columns that this one replaces, for comparing values. It is `None` if any of them was dropped.
     pub(super) displaced_indexes: Option<Vec<usize>>,
-    /// The rows from this transaction on are trusted. With `None`, all rows are checked.
+    /// Rows written by this transaction or a later one are not checked for lost values. With `None`, all rows are checked.
     pub(super) trusted_from_xid: Option<u32>,
-    /// The default that counts as a placeholder.
+    /// The default that PostgreSQL shows in rows that predate the column. It is set only for a key column, where it counts as a placeholder.
     pub(super) fast_default: Option<&'a str>,
     /// The transaction that added the column or last altered it.
     pub(super) migration_xid: Option<u32>,
@@ -44,7 +44,8 @@ impl Replacement<'_> {
         mut rows: impl Iterator<Item = TableRow<'r>> + Clone,
     ) -> bool {
         let is_migrated = |row: TableRow<'_>| row.xmin.is_some() && row.xmin == self.migration_xid;
-        // A migration also writes rows when it rewrites the table or fills another column, so one of them must show a copied value.
+        // A migration also writes rows when it rewrites the table or fills another column, so having written a row does not
+        // prove that it copied this column. At least one row that it wrote must have a value other than a placeholder.
         let has_copied_values =
             rows.clone().any(|row| is_migrated(row) && !self.has_placeholder(row));
 

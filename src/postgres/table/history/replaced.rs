@@ -21,6 +21,7 @@ impl Table {
         self.columns.iter().map(|column| column.number)
     }
 
+    /// Returns the new columns, not the ones they replace, in which an older row's NULL would make the table's events wait.
     pub fn replaced_columns(&self) -> Vec<ReplacedColumn<'_>> {
         let history = self.resolver.history();
         let mut replaced = Vec::new();
