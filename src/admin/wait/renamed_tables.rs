@@ -10,7 +10,8 @@ use crate::primitives::failure::Failure;
 
 const ERROR_CONTEXT: &str = "checking for undelivered rows in renamed tables";
 
-/// Returns an obstacle while a table that had a configured name may have undelivered rows. Fails if the relay will not read those rows.
+/// Returns the reason to keep waiting if a table that had a configured name may have undelivered rows.
+/// Fails if the relay will not read those rows.
 /// Call this after checking the configured tables.
 pub(super) async fn check(
     session: &SqlSession,

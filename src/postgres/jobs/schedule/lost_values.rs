@@ -30,7 +30,7 @@ impl ScheduleTable {
         &self,
         session: &SqlSession,
     ) -> Result<Option<String>, Failure> {
-        if self.described_outbox().is_none_or(|outbox| outbox.replaced_columns().is_empty()) {
+        if self.described_outbox().is_none_or(|outbox| outbox.replacement_columns().is_empty()) {
             return Ok(None);
         }
         let sql = self.sql("SELECT lost_columns_sql FROM ($layout$) AS layout");
@@ -49,7 +49,7 @@ impl ScheduleTable {
         let affected: Vec<AffectedColumn> =
             session.fetch(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await?;
 
-        let mut columns = outbox.replaced_columns();
+        let mut columns = outbox.replacement_columns();
         columns.retain(|column| affected.iter().any(|it| it.name == column.name));
         let Some(failure) = outbox.lost_values_failure(&columns) else { return Ok(None) };
         let names: Vec<_> = columns.iter().map(|column| format!("`{}`", column.name)).collect();

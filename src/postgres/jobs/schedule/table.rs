@@ -239,7 +239,7 @@ impl ScheduleTable {
             let numbered = outbox.column_numbers().zip(&outbox.shape.columns);
             numbered.map(|(number, column)| format!("{number} {}", column.name))
         });
-        let replaced = self.described_outbox().map(Table::replaced_columns).unwrap_or_default();
+        let replaced = self.described_outbox().map(Table::replacement_columns).unwrap_or_default();
         let replaced_keys = replaced.iter().filter(|it| it.is_key).map(|it| it.name);
         let replaced_times = replaced.iter().map(|it| it.replaced_at_micros.to_string());
         let (former_names, current_names): (Vec<_>, Vec<_>) =

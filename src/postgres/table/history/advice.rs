@@ -70,7 +70,7 @@ pub(super) fn hold(
             format!("if `{name}` replaces `{old}`, {apply}{or_null}")
         }
         ColumnProblem::Ambiguous { other_name, .. } => format!(
-            "if this value is in `{name}`, also in the older rows, {apply}; if it is now in `{other_name}`, \
+            "if each row has this value in the column that was then called `{name}`, {apply}; if it is now in `{other_name}`, \
              use that name in the configuration, with the entry `{}: {}` in `former_columns`",
             yaml_name(other_name),
             yaml_name(name)

@@ -5,7 +5,7 @@ use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 /// A column that events use in place of an earlier one, and for which `former_columns` does not accept NULL.
-pub struct ReplacedColumn<'a> {
+pub struct ReplacementColumn<'a> {
     pub name: &'a str,
     /// The ID of the last transaction that may have written to the earlier column.
     last_old_xid: u32,
@@ -22,7 +22,7 @@ impl Table {
     }
 
     /// Returns the new columns, not the ones they replace, in which an older row's NULL would make the table's events wait.
-    pub fn replaced_columns(&self) -> Vec<ReplacedColumn<'_>> {
+    pub fn replacement_columns(&self) -> Vec<ReplacementColumn<'_>> {
         let history = self.resolver.history();
         let mut replaced = Vec::new();
         for (index, column) in self.columns.iter().enumerate() {
@@ -36,7 +36,7 @@ impl Table {
                 .order_by
                 .iter()
                 .any(|name| self.shape.column_index(name) == Some(index));
-            let candidate = ReplacedColumn {
+            let candidate = ReplacementColumn {
                 name: &column.name,
                 last_old_xid: (*replaced_at as u32).wrapping_sub(1),
                 replaced_at_micros,
@@ -50,7 +50,7 @@ impl Table {
     }
 
     /// Returns the failure, if any, that a read of this table gets for older rows with NULL in these columns.
-    pub fn lost_values_failure(&self, columns: &[ReplacedColumn<'_>]) -> Option<Failure> {
+    pub fn lost_values_failure(&self, columns: &[ReplacementColumn<'_>]) -> Option<Failure> {
         let values = self.columns.iter().map(|column| {
             let is_lost = columns.iter().any(|it| it.name == column.name);
             if is_lost { Value::Null } else { Value::Text(b"") }
