@@ -7,6 +7,7 @@
 
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::slice;
 
 use jsonschema::JsonType;
@@ -27,8 +28,7 @@ pub(super) struct StepBudget {
 #[derive(Clone, Copy)]
 pub(super) struct Metered<'a, T> {
     pub(super) inner: T,
-    /// This is `None`, and nothing is charged, when the validator checks a member's name as a string value.
-    budget: Option<&'a StepBudget>,
+    budget: &'a StepBudget,
 }
 
 pub(super) type MeteredValue<'a> = Metered<'a, &'a Value>;
@@ -40,7 +40,7 @@ impl StepBudget {
 
     /// Wraps `value` so that reading it is charged to this budget.
     pub(super) fn meter<'a>(&'a self, value: &'a Value) -> MeteredValue<'a> {
-        Metered { inner: value, budget: Some(self) }
+        Metered { inner: value, budget: self }
     }
 
     pub(super) fn is_exceeded(&self) -> bool {
@@ -51,9 +51,13 @@ impl StepBudget {
 impl<'a, T> Metered<'a, T> {
     /// Deducts `steps` from the budget. Returns `false` if the budget is exceeded.
     pub(super) fn spend(&self, steps: usize) -> bool {
-        let Some(budget) = self.budget else { return true };
-        budget.remaining_steps.update(|remaining| remaining?.checked_sub(steps));
-        !budget.is_exceeded()
+        self.budget.remaining_steps.update(|remaining| remaining?.checked_sub(steps));
+        !self.budget.is_exceeded()
+    }
+
+    /// Marks the budget as exceeded, which makes the whole validation inconclusive.
+    pub(super) fn exhaust_budget(&self) {
+        self.budget.remaining_steps.set(None);
     }
 
     fn with_same_budget<U>(&self, inner: U) -> Metered<'a, U> {
@@ -80,13 +84,14 @@ impl Json for MeteredJson {
         key.to_owned()
     }
 
-    /// Presents a member's name as a JSON string, for the keyword `propertyNames`. The trait passes no budget here.
+    /// The trait passes no budget here, so a limit that was reached on this string would go unnoticed. The only caller is the
+    /// default implementation of [`Object::try_for_each_name_node`], which is therefore overridden below.
     fn with_string_node<T>(
         (): &mut (),
-        string: &str,
-        visit: impl FnOnce(MeteredValue<'_>) -> T,
+        _string: &str,
+        _visit: impl FnOnce(MeteredValue<'_>) -> T,
     ) -> T {
-        visit(Metered { inner: &string.into(), budget: None })
+        unreachable!("member names are visited by `try_for_each_name_node`")
     }
 }
 
@@ -155,6 +160,19 @@ impl<'a> Object<'a, MeteredJson> for Metered<'a, &'a Map<String, Value>> {
     fn members(&self) -> Self::MembersIter {
         self.with_same_budget(self.inner.iter())
     }
+
+    /// Presents each member's name as a JSON string with the object's budget, for the keyword `propertyNames`.
+    fn try_for_each_name_node<B>(
+        &self,
+        (): &mut (),
+        mut visit: impl FnMut(MeteredValue<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        for (name, _) in self.members() {
+            let name = Value::from(name);
+            visit(self.budget.meter(&name))?;
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 impl<'a> Array<'a, MeteredJson> for Metered<'a, &'a [Value]> {
@@ -180,8 +198,7 @@ impl<'a> Iterator for Metered<'a, map::Iter<'a>> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (name, value) = self.inner.next()?;
-        let name_steps =
-            self.budget.map_or(0, |budget| budget.steps_per_name_byte.saturating_mul(name.len()));
+        let name_steps = self.budget.steps_per_name_byte.saturating_mul(name.len());
         // If this exceeds the budget, the next line ends the iteration.
         self.spend(name_steps);
         Some((name, self.visit_child(value)?))

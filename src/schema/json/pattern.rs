@@ -82,8 +82,8 @@ impl<'i> Keyword<'i, MeteredJson> for Pattern {
                 result => return result.is_ok(),
             }
         }
-        // Even the highest limit was reached. Exhaust the budget, so that the validation is inconclusive.
-        // `spend` returns `false` once the budget is exceeded.
-        value.spend(usize::MAX)
+        // Even the highest limit was reached. Returning `false` is not enough, because `not` or `if` could turn that into a pass.
+        value.exhaust_budget();
+        false
     }
 }

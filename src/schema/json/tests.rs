@@ -97,7 +97,7 @@ fn backtracking_is_limited_per_string_and_per_payload() {
     );
 
     // This pattern never matches, and takes exponential time to fail. One short string is within the budget. A long
-    // string, many short ones, or a long member name exceed it.
+    // string or many short ones exceed it, whether they are values or member names.
     let pattern = r"^(a|aa)+\1(?<!a)$";
     let text = |length| "a".repeat(length);
     let not_matching = json!({"items": {"not": {"pattern": pattern}}});
@@ -105,10 +105,54 @@ fn backtracking_is_limited_per_string_and_per_payload() {
     for (schema, payload) in [
         (&not_matching, json!([text(100)])),
         (&not_matching, json!(vec![text(16); 10_000])),
+        (
+            &json!({"items": {"propertyNames": {"not": {"pattern": pattern}}}}),
+            json!(vec![json!({text(16): 1}); 10_000]),
+        ),
         (&json!({"patternProperties": {pattern: false}}), json!({text(100): 1})),
     ] {
         assert!(validate_against(schema.clone(), payload).unwrap_err().is_inconclusive);
     }
+}
+
+/// A pattern whose lookaround needs backtracking, and which takes exponential time to reject a name.
+const SNAKE_CASE: &str = "^(?!_)([a-z]+_?)+(?<!_)$";
+
+#[test]
+fn a_member_name_that_reaches_the_backtrack_limit_is_inconclusive_under_every_keyword() {
+    let name = "customer_shipping_address_line!";
+    for rule in [
+        json!({"propertyNames": {"pattern": SNAKE_CASE}}),
+        json!({"propertyNames": {"not": {"pattern": SNAKE_CASE}}}),
+        json!({"patternProperties": {SNAKE_CASE: false}}),
+        json!({"patternProperties": {SNAKE_CASE: true}, "additionalProperties": false}),
+        json!({"patternProperties": {SNAKE_CASE: true}, "unevaluatedProperties": false}),
+        json!({"properties": {name: true}, "patternProperties": {SNAKE_CASE: false}, "additionalProperties": false}),
+    ] {
+        for schema in [
+            json!({"not": rule}),
+            json!({"if": rule, "then": false}),
+            json!({"if": rule, "else": false}),
+            json!({"oneOf": [rule, true]}),
+            json!({"anyOf": [rule, {"type": "null"}]}),
+            json!({"$ref": "#/$defs/rule", "$defs": {"rule": rule}}),
+            rule,
+        ] {
+            let result = validate_against(schema.clone(), json!({name: 1}));
+            let is_inconclusive = result.as_ref().is_err_and(|error| error.is_inconclusive);
+            assert!(is_inconclusive, "{schema}: {result:?}");
+        }
+    }
+}
+
+#[test]
+fn ordinary_member_names_are_checked_within_the_budget() {
+    let schema = json!({"items": {"propertyNames": {"pattern": SNAKE_CASE}}});
+    let objects = vec![json!({"id": 1, "shipping_address": 1}); 1000];
+    validate_against(schema.clone(), json!(objects)).unwrap();
+
+    let error = validate_against(schema, json!([{"a": 1, "ab!": 1}])).unwrap_err();
+    assert!(error.to_string().starts_with("`$[0]` fails `propertyNames`"), "{error}");
 }
 
 #[test]
