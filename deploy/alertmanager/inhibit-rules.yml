@@ -29,3 +29,27 @@ inhibit_rules:
     target_matchers:
       - alertname =~ "Pgoutbox(Backlog|Lag|SlotLagBytes|SlotLagSeconds|PositionStuck|PublishErrors|Parked|ScheduleOverdue)"
     equal: [relay, shard, instance]
+
+  # The Prometheus rules raise PgoutboxNoRelayActive and PgoutboxShardInactive once for a whole relay, without `shard` and
+  # `instance`. The following rules repeat those above for that case. `instance = ""` excludes the built-in alerts.
+  - source_matchers:
+      - alertname =~ "Pgoutbox(BrokerUnreachable|Halted)"
+      - severity = "critical"
+    target_matchers:
+      - alertname = "PgoutboxNoRelayActive"
+      - instance = ""
+    equal: [job, relay]
+  - source_matchers:
+      - alertname = "PgoutboxBrokerUnreachable"
+      - severity = "critical"
+    target_matchers:
+      - alertname = "PgoutboxShardInactive"
+      - instance = ""
+    equal: [job, relay]
+  - source_matchers:
+      - alertname = "PgoutboxNoRelayActive"
+      - severity = "critical"
+      - instance = ""
+    target_matchers:
+      - alertname =~ "Pgoutbox(Backlog|Lag|SlotLagBytes|SlotLagSeconds|PositionStuck|PublishErrors|Parked|ScheduleOverdue)"
+    equal: [job, relay]

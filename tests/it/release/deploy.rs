@@ -1,11 +1,12 @@
 //! The submodules test that the files shipped with the binary agree with it: the manual and its table of metrics, the
-//! Prometheus rules and their runbooks, the Grafana dashboard, the Helm chart and the systemd units.
+//! Prometheus rules and their runbooks, the inhibition rules, the Grafana dashboard, the Helm chart and the systemd units.
 //!
 //! Two submodules are helpers: `promql` checks the metrics and labels in a query, and `promtool` runs Prometheus's rule checker.
 
 mod dashboard;
 mod docs;
 pub(crate) mod helm;
+mod inhibition;
 mod metric_table;
 mod promql;
 mod promtool;

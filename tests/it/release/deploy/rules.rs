@@ -15,7 +15,7 @@ use super::{metric_families, promql, read_repo_file, repo_path};
 const RULES_FILE: &str = "deploy/prometheus/pgoutbox.rules.yml";
 const RULE_TESTS_FILE: &str = "deploy/prometheus/pgoutbox.rules.test.yml";
 
-fn read_yaml(name: &str) -> Value {
+pub(super) fn read_yaml(name: &str) -> Value {
     serde_saphyr::from_str(&read_repo_file(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
