@@ -6,6 +6,7 @@
 //! After a timeout, [`diagnose`] checks the database and the sinks for the likely cause of the delay.
 
 mod diagnosis;
+mod parked_events;
 mod renamed_tables;
 
 use std::time::Duration;
@@ -13,9 +14,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::diagnosis::diagnose;
+use self::parked_events::ParkedCheck;
 use super::connection;
-use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode, WalBudget};
-use crate::postgres::client::{RenewedSession, Settings, SqlSession, functions, renew_after};
+use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
+use crate::postgres::client::{
+    HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState, functions, renew_after,
+};
 use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::preflight::recovery;
 use crate::postgres::replication::slot;
@@ -63,6 +67,9 @@ struct CommittedEvents {
     /// Each selected shard's configuration, and the search for its unprocessed rows from before the cutoff.
     shards: Vec<(PostgresConfig, CommittedRows)>,
     lagging_shard: usize,
+    parked: ParkedCheck,
+    /// The configured database role, which fixes name.
+    role: String,
     /// The schedule tables. This is emptied once the events that were due at the cutoff are in their outboxes.
     schedules: Vec<ScheduleTable>,
     /// The cutoff as a snapshot.
@@ -148,6 +155,8 @@ impl CommittedEvents {
         Ok(Self {
             shards: shards.map(|it| (it.source, CommittedRows::new(progress.clone()))).collect(),
             lagging_shard: 0,
+            parked: ParkedCheck::new(config),
+            role: settings.user.clone(),
             schedules: ScheduleTable::all(&config.source),
             cutoff_progress: progress,
             // Only the server's current time is needed from this query, whether or not receipts are enabled.
@@ -222,8 +231,9 @@ impl CommittedEvents {
             let shard_obstacle = if will_recover {
                 Some(format!("slot `{}` is invalid and not recovered yet", view.stored.row.slot))
             } else {
-                let unsettled =
-                    check_settled(session, &view, rows, self.wal_end).await?.or(missing_table);
+                let unsettled = check_settled(session, &view, rows, self.wal_end, &self.role)
+                    .await?
+                    .or(missing_table);
                 // A slot delivers the rows of a renamed table, so its position already accounts for them.
                 if unsettled.is_none() && view.state.checkpoint.source == Source::Tables {
                     renamed_tables::check(session, source, &view).await?
@@ -246,24 +256,9 @@ impl CommittedEvents {
             } else {
                 self.cutoff_progress.snapshot.xmax
             };
-            if let Some((count, first_id, reason, are_all_failures_transient)) =
-                parked::undelivered_before(session, slot, self.cutoff_time, xmax).await?
-            {
-                // With a WAL budget, the relay parks events during a broker outage so that the slot can advance. They
-                // are delivered when the outage ends, so keep waiting for them.
-                let is_parked_for_outage = are_all_failures_transient
-                    && source.mode == SourceMode::Wal
-                    && source.wal_budget != WalBudget::Off;
-                if !is_parked_for_outage {
-                    return Err(undeliverable(count, &first_id, reason.as_deref()));
-                }
-                obstacle.get_or_insert_with(|| {
-                    format!(
-                        "{} not delivered yet, starting with `{first_id}`",
-                        counted(count, "parked event")
-                    )
-                });
-            }
+            let groups = parked::undelivered_before(session, slot, self.cutoff_time, xmax).await?;
+            let parked_obstacle = self.parked.obstacle(source, &view.catalog, &groups)?;
+            obstacle = obstacle.or(parked_obstacle);
 
             // Fail if the audit has found a problem, provided that the current database role may read its findings.
             let connected_role = None;
@@ -298,6 +293,7 @@ async fn check_settled(
     view: &RelayView,
     rows: &mut CommittedRows,
     wal_end: Option<Lsn>,
+    role: &str,
 ) -> Result<Option<String>, Failure> {
     let RelayView { stored, state, catalog, slot: slot_info } = view;
     let name = &stored.row.slot;
@@ -338,7 +334,15 @@ async fn check_settled(
             || state.backfill_that_may_repeat(oid).is_some()
     };
     for table in catalog.tables.values().filter(|it| is_read_from_table(it.oid)) {
-        if rows.has_pending(session, state, table).await? {
+        let has_pending = match rows.has_pending(session, state, table).await {
+            Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
+                let fix =
+                    if is_streaming { table.select_fix(role) } else { table.polling_fix(role) };
+                return Err(failure.fix(fix));
+            }
+            result => result?,
+        };
+        if has_pending {
             let why =
                 state.pin_of(table.oid).map(|pin| format!(" ({})", pin.reason)).unwrap_or_default();
             return Ok(Some(format!(

@@ -244,6 +244,17 @@ impl Table {
         )
     }
 
+    /// Like [`Self::select_fix`], but also lets `role` update the status column, if the table is polled by one.
+    pub fn polling_fix(&self, role: &str) -> String {
+        let select_fix = self.select_fix(role);
+        match self.polling_status_column() {
+            Ok(Some(status)) if !self.has_select_privilege => {
+                format!("{select_fix}, `{}`", mark_grant_sql(&self.name, &status.column, role))
+            }
+            _ => select_fix,
+        }
+    }
+
     fn column(&self, name: &str) -> Option<&TableColumn> {
         self.columns.iter().find(|column| column.name == name)
     }

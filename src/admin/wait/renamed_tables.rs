@@ -41,11 +41,12 @@ pub(super) async fn check(
         let sql =
             format!("SELECT FROM {} WHERE {} LIMIT 1", table.name.sql(), state.pending_sql(table));
         if session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await? {
-            let message = format!("{subject} has undelivered rows");
             if entry.is_superseded {
+                // A slot may have delivered these rows before a switch to polling, but the table's progress does not record that.
+                let message = format!("{subject} has rows that are not known to be delivered");
                 return Err(Failure::fixable(message).fix(State::superseded_table_fix(table)));
             }
-            return Ok(Some(message));
+            return Ok(Some(format!("{subject} has undelivered rows")));
         }
     }
 

@@ -145,7 +145,7 @@ impl TableMonitor {
         }
 
         let backlog = if is_polling {
-            Some(self.backlog_counter.count(session, &stored, &state, catalog).await?)
+            Some(self.backlog_counter.count(session, source, &stored, &state, catalog).await?)
         } else {
             None
         };

@@ -129,7 +129,7 @@ async fn check_table(
     // `may_select` says that the role can read every row: it has the SELECT privilege, and no row-level security applies to it.
     if !table.may_select() {
         if let Some(denied) = table::check_select_privilege(context, &table.config).await? {
-            return Ok(vec![denied]);
+            return Ok(vec![denied.fix(table.polling_fix(role))]);
         }
         if table.has_row_security {
             let message = format!("has row-level security that role `{role}` does not bypass");

@@ -136,7 +136,11 @@ impl State {
             };
             ("the publication does not cover it".to_owned(), fix)
         } else if !table.may_select() {
-            (format!("role `{role}` cannot read all its rows"), table.select_fix(role))
+            let fix = match source.mode {
+                SourceMode::Wal => table.select_fix(role),
+                SourceMode::Table => table.polling_fix(role),
+            };
+            (format!("role `{role}` cannot read all its rows"), fix)
         } else if let Err(failure) = table.check_shape() {
             (failure.to_string(), failure.known_fix().unwrap_or(&format!("`{CHECK}`")).to_owned())
         } else if let Some(last_read_error_and_fix) = &pin.error {

@@ -41,7 +41,7 @@ mod operator;
 
 pub use copy_filter::CopyFilter;
 pub use holder::{EPOCH_LOST, EpochHolder};
-pub use inquiry::{blocking_event, undelivered_before};
+pub use inquiry::{UndeliveredGroup, blocking_event, undelivered_before};
 pub use keys::{StoredIdentity, stored_identities};
 pub use operator::{check_unambiguous, find, requeue, show, skip};
 pub use outbox_row::{are_stored, parked_ids_sql, referenced_ids_sql};

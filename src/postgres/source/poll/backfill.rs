@@ -146,7 +146,7 @@ impl Poller {
     fn note_survey_error(&mut self, table: &Table, failure: &Failure) {
         let mut failure = failure.clone();
         if !table.may_select() {
-            failure = failure.fix(table.select_fix(&self.polling.settings.user));
+            failure = failure.fix(table.polling_fix(&self.polling.settings.user));
         }
         if self.feed.ledger.state.pin_of(table.oid).is_some_and(|pin| pin.error.is_none()) {
             let fix = failure.known_fix();

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::is_table_specific;
 use super::probe::{TABLES_PER_STATEMENT, probe_for_rows};
+use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::StoredState;
 use crate::postgres::store::state::State;
@@ -70,18 +71,25 @@ impl BacklogCounter {
         Ok(is_idle || self.cached_until.is_some_and(|until| Instant::now() < until))
     }
 
-    /// Counts the backlog of all tables in `catalog`. `state` selects the unsent rows, and `stored` only supplies the epoch.
+    /// Counts the backlog of the configured tables, and of the replaced ones that are still to be drained.
+    /// `state` selects the unsent rows, and `stored` only supplies the epoch.
     pub async fn count(
         &mut self,
         session: &SqlSession,
+        source: &PostgresConfig,
         stored: &StoredState,
         state: &State,
         catalog: &Catalog,
     ) -> Result<Backlog, Failure> {
         let now = Progress::now(session).await?.snapshot;
+        let replaced = catalog
+            .unconfigured
+            .values()
+            .filter(|table| state.waiting_successor(source, catalog, table.oid).is_some());
         let mut tables: Vec<_> = catalog
             .tables
             .values()
+            .chain(replaced)
             .map(|table| (&**table, state.pending_sql(table).to_string()))
             .collect();
         if tables.len() > 1 {

@@ -199,7 +199,7 @@ impl Poller {
             // refer to a column that no longer exists. This adds a fix if that is the error.
             self.feed.ledger.state.with_undefined_column_fix(table.oid, failure)
         } else {
-            failure.fix(table.select_fix(&self.polling.settings.user))
+            failure.fix(table.polling_fix(&self.polling.settings.user))
         }
     }
 

@@ -5,16 +5,20 @@
 //! has been set aside. `unit_hash` identifies the event's queue, which is that of its sink, table and ordering key.
 //! `commit_lsn` and `ordinal` are its place. Characters that the database cannot encode are stored escaped, which `unescape_string` undoes.
 
+use serde::Deserialize;
+
 use super::stored::unescape_string;
 use super::write::queue_hash_sql;
-use crate::outbox::Place;
+use crate::config::PostgresConfig;
+use crate::outbox::{Column, MISSING_COLUMN_CODE, Place, Shape};
 use crate::postgres::client::SqlSession;
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// Selects the result of [`undelivered_before`], where `$2` is the time and `$3` the transaction ID.
+/// Selects the result of [`undelivered_before`], where `$2` is the time, `$3` the transaction ID, and `$4` the code `missing_column`.
 ///
 /// - `class` is the kind of the event's last failure, or NULL if the event only waits behind another.
 /// - The arithmetic tests `xid <= $3 - 1` for transaction IDs that wrap around: the difference modulo 2^32 (`& 4294967295`) is below 2^31.
@@ -22,9 +26,60 @@ const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 /// Neither the time nor the transaction ID suffices alone: a polled event has its creation time in place of the commit time,
 /// and an event from a restored dump has the transaction ID of another server.
 const UNDELIVERED_SQL: &str = "\
-SELECT count(*) OVER (), id, reason, fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient FROM pgoutbox.parked
-WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
-ORDER BY is_transient, commit_lsn, ordinal LIMIT 1";
+WITH undelivered AS (
+    SELECT id, reason, commit_lsn, ordinal,
+           fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient,
+           fate = 'parked' AND class IS NULL AS is_untried,
+           CASE WHEN fate = 'parked' AND code = $4
+                THEN jsonb_build_object('schema', table_schema, 'table', table_name, 'names', column_names, 'types', column_types)
+           END AS held_columns
+    FROM pgoutbox.parked
+    WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
+), oldest AS (
+    SELECT DISTINCT ON (is_transient, is_untried, held_columns)
+           *, count(*) OVER (PARTITION BY is_transient, is_untried, held_columns) AS events
+    FROM undelivered ORDER BY is_transient, is_untried, held_columns, commit_lsn, ordinal
+)
+SELECT events, id AS first_id, reason, is_transient, is_untried, held_columns FROM oldest ORDER BY is_transient, commit_lsn, ordinal";
+
+/// Stored events that are undelivered for the same kind of reason.
+#[derive(Debug, Deserialize)]
+pub struct UndeliveredGroup {
+    pub events: u64,
+    /// The ID of the oldest event.
+    pub first_id: String,
+    /// Why the oldest event was rejected.
+    pub reason: Option<String>,
+    /// Whether the events only wait for an unavailable destination or behind other events, so that none needs an operator.
+    pub is_transient: bool,
+    /// Whether the events were parked without a failure of their own.
+    pub is_untried: bool,
+    /// The events' columns, if they are parked as `missing_column`.
+    held_columns: Option<StoredColumns>,
+}
+
+/// The table and the columns of a stored event, with escaped names.
+#[derive(Debug, Deserialize)]
+struct StoredColumns {
+    schema: String,
+    table: String,
+    names: Vec<String>,
+    types: Vec<u32>,
+}
+
+impl UndeliveredGroup {
+    /// Returns the events' shape under `source`, if they are parked as `missing_column` and their table is configured.
+    pub fn held_shape(&self, source: &PostgresConfig, catalog: &Catalog) -> Option<Shape> {
+        let StoredColumns { schema, table, names, types } = self.held_columns.as_ref()?;
+        let config = source.table(&unescape_string(schema), &unescape_string(table))?;
+        let columns: Vec<Column> = names
+            .iter()
+            .zip(types)
+            .map(|(name, oid)| Column { name: unescape_string(name), type_oid: *oid })
+            .collect();
+        Some(catalog.shape_of(source, &config, &columns))
+    }
+}
 
 /// Returns the ID of the oldest event that the one at `place` waits for, and the reason for its rejection if it has one.
 /// Returns `None` if no event is ahead.
@@ -55,25 +110,23 @@ pub async fn blocking_event(
 
 /// Summarizes the stored events, other than skipped ones, that were committed by `time` or before the transaction `xmax`.
 ///
-/// Returns `None` if there are none, and otherwise `(count, id, reason, are_all_transient)`:
-///
-/// - `are_all_transient` says that the events only wait for an unavailable destination, so that none needs an operator.
-/// - `id` and the rejection `reason` describe one example: the oldest event whose failure is not transient, or else the oldest.
+/// The groups are ordered by their oldest events, except that the transient ones come last.
 pub async fn undelivered_before(
     session: &SqlSession,
     slot: &str,
     time: Timestamp,
     xmax: u64,
-) -> Result<Option<(u64, String, Option<String>, bool)>, Failure> {
-    let first = session
-        .query_opt(ERROR_CONTEXT, UNDELIVERED_SQL, &[&slot, &time.to_string(), &xmax.cast_signed()])
+) -> Result<Vec<UndeliveredGroup>, Failure> {
+    let mut groups: Vec<UndeliveredGroup> = session
+        .read(
+            ERROR_CONTEXT,
+            UNDELIVERED_SQL,
+            &[&slot, &time.to_string(), &xmax.cast_signed(), &MISSING_COLUMN_CODE],
+        )
         .await?;
-    Ok(first.map(|row| {
-        let count = row.get::<_, i64>(0).unsigned_abs();
-        let id = unescape_string(row.get(1));
-        let reason = row.get::<_, Option<&str>>(2).map(unescape_string);
-        // Transient failures sort last, so the first row has one only if all do.
-        let are_all_transient = row.get(3);
-        (count, id, reason, are_all_transient)
-    }))
+    for group in &mut groups {
+        group.first_id = unescape_string(&group.first_id);
+        group.reason = group.reason.as_deref().map(unescape_string);
+    }
+    Ok(groups)
 }

@@ -308,6 +308,13 @@ impl Fixture {
         block_in_place(|| Relay::run_command_line(&self.settings, line));
     }
 
+    /// Returns what `pgoutbox wait` prints to standard error after a single check.
+    pub(super) fn error_of_wait_command(&self) -> String {
+        let output =
+            block_in_place(|| Relay::command(&self.settings, "wait", &["--timeout", "0s"]));
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
     /// Waits until the output of `pgoutbox status --json` contains `text`.
     pub(super) async fn wait_for_status(&self, text: &str) {
         wait_until(&format!("`status` to show {text:?}"), async || {

@@ -17,6 +17,7 @@ in_each_mode!(
     a_reused_name_holds_until_the_operator_chooses_a_column,
 );
 on_postgres!(
+    wait_fails_for_held_events_only_until_its_configuration_resolves_them,
     polling_waits_until_destroyed_values_are_filled_in,
     polling_waits_while_older_rows_have_the_default_of_a_new_key
 );
@@ -98,6 +99,24 @@ async fn a_reused_name_holds_until_the_operator_chooses_a_column(mut fixture: Fi
     fixture.reload().await;
     fixture.assert_settled().await;
     fixture.finish().await;
+}
+
+async fn wait_fails_for_held_events_only_until_its_configuration_resolves_them(server: Server) {
+    let mut fixture = Fixture::new(server, Mode::Wal, Timing::Live).await;
+    fixture.start_without_parked_events().await;
+    fixture.switch_writes("region", "zone");
+    fixture.migrate("ALTER TABLE $table DROP region, ADD zone text").await;
+    let fix = fixture.end_deployment_with_hold("has no column `region` any more").await;
+    // Without a relay, the events stay parked after the fix.
+    fixture.stop_relay().await;
+    let error = fixture.error_of_wait_command();
+    assert!(error.contains("dead-lettered"), "{error}");
+
+    fixture.apply_fix(&fix).await;
+    let error = fixture.error_of_wait_command();
+    assert!(error.contains("timed out"), "{error}");
+    fixture.end_deployment().await;
+    fixture.run_command("pgoutbox wait");
 }
 
 /// Some migration tools rename a column by dropping it and adding another, without copying its values.

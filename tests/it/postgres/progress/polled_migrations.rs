@@ -54,11 +54,25 @@ async fn a_successor_waits_while_the_replaced_table_is_unreadable(
     fixture.insert_event(2).await;
 
     let mut relay = Relay::start(&fixture.settings);
-    let fix = wait_for_gap_fix(&mut relay, "GRANT SELECT").await;
-    for grant in code_spans(&fix).iter().filter(|span| span.starts_with("GRANT")) {
-        fixture.run_sql(grant).await;
-    }
+    let fix = wait_for_gap_fix(&mut relay, "GRANT UPDATE").await;
+
+    // The relay cannot mark a locked row, so the replaced table stays in the backlog beside its successor.
+    let locker = fixture.database.connect().await;
+    locker.run("BEGIN; SELECT FROM replaced FOR UPDATE").await;
+    run_grants(&fixture, &fix).await;
+    relay.wait_status("both tables' rows", |status| status["monitor"]["unsent_events"] == 2).await;
+    locker.run("COMMIT").await;
     expect_first_deliveries(&relay, &[1, 2]).await?;
+    expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))?;
+
+    // One fix grants everything that a new table needs.
+    fixture.run_sql("BEGIN").await;
+    replace_outbox(&fixture, "drained").await;
+    fixture.insert_event(3).await;
+    fixture.run_sql("REVOKE ALL ON outbox FROM $name; COMMIT").await;
+    let denied = run_wait(&fixture, "60s");
+    run_grants(&fixture, &String::from_utf8_lossy(&denied.stderr)).await;
+    expect_first_deliveries(&relay, &[1, 2, 3]).await?;
     expect_equal(&run_wait(&fixture, "60s").status.code(), &Some(0))
 }
 
@@ -124,6 +138,12 @@ async fn replace_outbox(fixture: &Fixture, aside: &str) {
          GRANT SELECT, UPDATE ON outbox TO $name"
     ))
         .await;
+}
+
+async fn run_grants(fixture: &Fixture, fix: &str) {
+    for grant in code_spans(fix).iter().filter(|span| span.starts_with("GRANT")) {
+        fixture.run_sql(grant).await;
+    }
 }
 
 fn run_wait(fixture: &Fixture, timeout: &str) -> Output {

@@ -1,0 +1,56 @@
+//! Decides whether `pgoutbox wait` keeps waiting for parked events, or fails because they need an operator.
+
+use super::undeliverable;
+use crate::config::{Config, PostgresConfig, SourceMode, WalBudget};
+use crate::postgres::store::parked::UndeliveredGroup;
+use crate::postgres::table::Catalog;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+use crate::routing::Router;
+
+pub(super) struct ParkedCheck {
+    router: Router,
+    /// Whether any check has found `missing_column` events that the configuration resolves. The events behind them are delivered
+    /// last, so this stays set.
+    has_seen_resolved_hold: bool,
+}
+
+impl ParkedCheck {
+    pub(super) fn new(config: &Config<PostgresConfig>) -> Self {
+        Self { router: Router::new(config), has_seen_resolved_hold: false }
+    }
+
+    /// Returns the reason to keep waiting for one relay's parked events, if it has any. Fails if waiting would not help.
+    pub(super) fn obstacle(
+        &mut self,
+        source: &PostgresConfig,
+        catalog: &Catalog,
+        groups: &[UndeliveredGroup],
+    ) -> Result<Option<String>, Failure> {
+        let Some(first) = groups.first() else { return Ok(None) };
+        let count: u64 = groups.iter().map(|group| group.events).sum();
+        // With a WAL budget, the relay parks events during a broker outage so that the slot can advance. They
+        // are delivered when the outage ends, so keep waiting for them.
+        let parks_during_outage =
+            source.mode == SourceMode::Wal && source.wal_budget != WalBudget::Off;
+
+        for group in groups {
+            // A held event keeps its stored failure until it is retried, even if the configuration has been corrected.
+            if let Some(shape) = group.held_shape(source, catalog)
+                && shape.bindings.hold.is_none()
+                && self.router.check_columns(&shape).is_ok()
+            {
+                self.has_seen_resolved_hold = true;
+                continue;
+            }
+            let is_parked_for_outage = group.is_transient && parks_during_outage;
+            let may_follow_resolved_hold = group.is_untried && self.has_seen_resolved_hold;
+            if !is_parked_for_outage && !may_follow_resolved_hold {
+                return Err(undeliverable(count, &group.first_id, group.reason.as_deref()));
+            }
+        }
+
+        let events = counted(count, "parked event");
+        Ok(Some(format!("{events} not delivered yet, starting with `{}`", first.first_id)))
+    }
+}
