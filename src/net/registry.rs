@@ -8,11 +8,13 @@
 //! The ID is fetched once, before the first event. An event that is sent twice therefore has the same prefix both times. That also holds
 //! across a restart, if the configuration names a fixed version of the schema.
 //!
+//! - `context` parses the names of Confluent's schema contexts.
 //! - `client` sends the requests to a Confluent or Apicurio registry.
 //! - `versions` fetches and compiles the versions of one subject that a route may use.
 //! - `load` does that for all routes before the first event. Its [`avro_by_id`] fetches one schema, to decode a record that has its ID.
 //! - `refresh` polls for new versions and subjects while the relay runs.
 
+mod context;
 mod client;
 mod versions;
 mod load;

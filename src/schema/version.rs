@@ -24,6 +24,8 @@ pub struct SchemaVersion {
     pub schema: Schema,
     /// The name of the registry subject. It is empty for a schema from a local file.
     pub subject: String,
+    /// The registry's schema context, such as `:.prod:`, within which the ID is unique. It is empty if none is named.
+    pub context: String,
     /// The version number within the subject. It is empty for a schema from a local file.
     pub number: String,
     /// The schema ID, by which consumers fetch the schema.
@@ -33,7 +35,7 @@ pub struct SchemaVersion {
     /// The values of the ID header and the encoding header, if the route sends the ID in record headers.
     pub headers: Option<[Bytes; 2]>,
     /// Whether this version is older than the primary version. Such a version is loaded for events that still have an old format,
-    /// but only if consumers can read its data with the latest version.
+    /// but only if the latest version is backward or forward compatible with it.
     pub is_fallback: bool,
 }
 
@@ -48,6 +50,7 @@ impl SchemaVersion {
         Self {
             schema,
             subject: String::new(),
+            context: String::new(),
             number: String::new(),
             id,
             prefix,

@@ -9,6 +9,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -52,10 +53,19 @@ impl MockRegistry {
 
     /// Adds a version to `subject`, and returns its schema ID. IDs count from 1. `schema_type` is `AVRO` or `JSON`.
     pub(crate) fn register(&self, subject: &str, schema_type: &str, schema: &Value) -> u32 {
+        self.register_with(subject, schema, json!({"schemaType": schema_type}))
+    }
+
+    /// Like `register`, but `version` has further members of the API's response, such as `references` or `ruleSet`.
+    pub(crate) fn register_with(&self, subject: &str, schema: &Value, mut version: Value) -> u32 {
         let RegistryState { subjects, last_id, .. } = &mut *self.state.lock();
         let versions = subjects.entry(subject.to_owned()).or_default();
         *last_id += 1;
-        versions.push(json!({"id": last_id, "version": versions.len() + 1, "schemaType": schema_type, "schema": schema.to_string()}));
+        version["subject"] = json!(subject);
+        version["id"] = json!(*last_id);
+        version["version"] = json!(versions.len() + 1);
+        version["schema"] = json!(schema.to_string());
+        versions.push(version);
         *last_id
     }
 
@@ -75,10 +85,19 @@ impl RegistryState {
         if self.is_down {
             return (503, Value::Null);
         }
-        let found = match Vec::from_iter(path.split('/'))[..] {
-            ["", "subjects"] => Some(json!(Vec::from_iter(self.subjects.keys()))),
-            ["", "subjects", name, "versions", version] => {
-                self.subjects.get(name).and_then(|versions| {
+        let path = percent_decode_str(path).decode_utf8_lossy();
+        let segments = Vec::from_iter(path.split('/').skip(1));
+        let (qualifier, resource) = match segments.as_slice() {
+            ["contexts", context, resource @ ..] => (format!(":{context}:"), resource),
+            resource => (String::new(), resource),
+        };
+        let found = match resource {
+            ["subjects"] => {
+                let names = self.subjects.keys().filter(|name| name.starts_with(&qualifier));
+                Some(json!(Vec::from_iter(names)))
+            }
+            ["subjects", name, "versions", version] => {
+                self.subjects.get(&format!("{qualifier}{name}")).and_then(|versions| {
                     // A version is a number that counts from 1, or `latest`.
                     let number = version.parse().unwrap_or(versions.len());
                     versions.get(number - 1).cloned()

@@ -5,6 +5,7 @@
 //! | `events` | Column types, nulls and destinations |
 //! | `schema` | The setting `schema`, which puts a registered schema's ID before the unchanged payload |
 //! | `schema_evolution` | Schemas that change in the registry while the relay runs |
+//! | `confluent_registry` | Schema contexts and other features of Confluent's registry, with a mock |
 //! | `parity` | That an imported Debezium configuration produces the same records as Debezium |
 //! | `frameworks` | The outbox tables of other frameworks |
 //! | `avro` | The Avro encoding of messages |
@@ -15,6 +16,7 @@
 pub(crate) mod events;
 pub(crate) mod schema;
 mod schema_evolution;
+mod confluent_registry;
 pub(crate) mod parity;
 pub(crate) mod frameworks;
 pub(crate) mod avro;

@@ -186,7 +186,10 @@ async fn decode_avro_with_route(
         return Ok(None);
     };
     if let Some((registry, schema_id)) = avro.registry.as_ref().zip(schema_id) {
-        return Ok(registry::avro_by_id(registry, avro.id_type, schema_id).await?.decode(data));
+        let subject = avro.subject.as_deref();
+        let schema =
+            Box::pin(registry::avro_by_id(registry, avro.id_type, schema_id, subject)).await?;
+        return Ok(schema.decode(data));
     }
 
     // Without a registry or a schema ID, use the route's own schemas. `load` stores them in the route, which is why it gets a copy.

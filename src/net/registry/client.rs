@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::context::{qualifier_of_subject, relative_to_url};
 use crate::config::{EndpointConfig, RegistryConfig};
 use crate::net::http_client::{HttpError, Peer, encode_url_component, is_temporary};
 use crate::primitives::failure::Failure;
@@ -33,7 +34,7 @@ pub(super) struct RegistryClient<'a> {
 }
 
 /// One version of a subject. A lookup by ID has only the text and the references.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 pub(super) struct RegisteredSchema {
     #[serde(default)]
     pub(super) id: u32,
@@ -44,6 +45,29 @@ pub(super) struct RegisteredSchema {
     pub(super) kind: Option<String>,
     schema: String,
     references: Option<Vec<SchemaReference>>,
+    /// The subject in which the registry has found the version.
+    subject: Option<String>,
+    /// The qualifier of the version's schema context, such as `:.prod:`. It is empty if neither the request nor the response has one.
+    #[serde(skip)]
+    pub(super) context: String,
+}
+
+impl RegisteredSchema {
+    /// Determines the version's context, and qualifies its references, which the registry resolves in that context.
+    ///
+    /// The response takes precedence over `requested_subject`, because Confluent's registry searches the other contexts for a
+    /// version that the default context lacks.
+    fn with_context(mut self, requested_subject: &str) -> Self {
+        let reported = self.subject.as_deref().and_then(qualifier_of_subject);
+        let qualifier = reported.or(qualifier_of_subject(requested_subject));
+        self.context = qualifier.unwrap_or_default().to_owned();
+        for reference in self.references.iter_mut().flatten() {
+            if qualifier_of_subject(&reference.subject).is_none() {
+                reference.subject.insert_str(0, &self.context);
+            }
+        }
+        self
+    }
 }
 
 /// A version of another subject that a schema imports under `name`.
@@ -105,7 +129,7 @@ impl<'a> RegistryClient<'a> {
         version: Option<impl ToString>,
     ) -> Result<T, Failure> {
         let number = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
-        let name = encode_url_component(subject);
+        let name = encode_url_component(relative_to_url(subject, self.endpoint.url.expose()));
         let segment = encode_url_component(&number);
         let path = match self.group.map(encode_url_component) {
             None => format!("/subjects/{name}/versions/{segment}"),
@@ -122,25 +146,39 @@ impl<'a> RegistryClient<'a> {
         version: Option<impl ToString>,
     ) -> Result<RegisteredSchema, Failure> {
         if self.group.is_none() {
-            return self.fetch_version_metadata(subject, version).await;
+            let found: RegisteredSchema = self.fetch_version_metadata(subject, version).await?;
+            return Ok(found.with_context(subject));
         }
         // Apicurio's metadata lacks the schema text, which must be fetched by ID.
         let ArtifactVersion { global_id, content_id, version, kind } =
             self.fetch_version_metadata(subject, version).await?;
         let id = if self.id_type == IdType::Global { global_id } else { content_id };
-        Ok(RegisteredSchema { version, kind: Some(kind), ..self.fetch_by_id(id).await? })
+        Ok(RegisteredSchema { version, kind: Some(kind), ..self.fetch_by_id(id, subject).await? })
     }
 
-    pub(super) async fn fetch_by_id(self, id: u32) -> Result<RegisteredSchema, Failure> {
+    /// Fetches the schema that has this ID in the context of `subject`.
+    pub(super) async fn fetch_by_id(
+        self,
+        id: u32,
+        subject: &str,
+    ) -> Result<RegisteredSchema, Failure> {
         let what = format!("schema ID {id}");
         if self.group.is_none() {
-            return self.get_json(&format!("/schemas/ids/{id}"), &what).await;
+            let path =
+                match qualifier_of_subject(relative_to_url(subject, self.endpoint.url.expose())) {
+                    Some(qualifier) => {
+                        format!("/schemas/ids/{id}?subject={}", encode_url_component(qualifier))
+                    }
+                    None => format!("/schemas/ids/{id}"),
+                };
+            let found: RegisteredSchema = self.get_json(&path, &what).await?;
+            return Ok(found.with_context(subject));
         }
         // Apicurio's path is `/ids/globalIds/…` or `/ids/contentIds/…`.
         let path = format!("/ids/{}s/{id}", self.id_type.name());
         let schema = String::from_utf8_lossy(&self.get(&path, &what).await?).into_owned();
         let references = self.get_json(&format!("{path}/references"), &what).await?;
-        Ok(RegisteredSchema { id, version: String::new(), kind: None, schema, references })
+        Ok(RegisteredSchema { id, schema, references, ..RegisteredSchema::default() })
     }
 
     /// Fetches all schemas that `root` references, directly or indirectly, and passes their texts and that of `root` to `compile`.
@@ -179,10 +217,15 @@ impl<'a> RegistryClient<'a> {
         compiled.unwrap_or_else(|error| Err(error.to_string())).map_err(unusable)
     }
 
+    /// Lists the artifacts of the group, or the unqualified names of the subjects in the URL's context.
     pub(super) async fn list_subjects(self) -> Result<Vec<String>, Failure> {
         let what = "list of subjects";
         let Some(group) = self.group.map(encode_url_component) else {
-            return self.get_json("/subjects", what).await;
+            // Unless the URL selects a context, the registry lists the subjects of all contexts.
+            let listed: Vec<String> = self.get_json("/subjects", what).await?;
+            let names = listed.iter().map(|it| relative_to_url(it, self.endpoint.url.expose()));
+            let in_context = names.filter(|name| qualifier_of_subject(name).is_none());
+            return Ok(in_context.map(str::to_owned).collect());
         };
         let mut subjects = Vec::new();
         loop {

@@ -74,14 +74,17 @@ pub async fn load(
 }
 
 /// Fetches and compiles the Avro schema with this ID, in order to decode a record that carries the ID.
-/// `id_type` says which of its two kinds of ID an Apicurio registry should look up.
+/// `id_type` says which of its two kinds of ID an Apicurio registry should look up. `subject` is the route's subject, if it has a
+/// fixed one, and may name the schema context to which the ID belongs.
 pub async fn avro_by_id(
     registry: &RegistryConfig,
     id_type: IdType,
     id: u32,
+    subject: Option<&str>,
 ) -> Result<AvroSchema, Failure> {
     let client = RegistryClient::new(registry, id_type);
-    client.compile(&id.to_string(), client.fetch_by_id(id).await?, AvroSchema::compile).await
+    let found = client.fetch_by_id(id, subject.unwrap_or_default()).await?;
+    client.compile(&id.to_string(), found, AvroSchema::compile).await
 }
 
 pub(super) fn describe_version(

@@ -92,7 +92,7 @@ async fn refresh_subject(
     let source = source.reporting_progress_to(&subject);
     let added = Box::pin(source.fetch_new_versions(&subject.name, &subject.versions())).await;
     if let Ok(versions) = &added {
-        // A fallback is not new: it is an earlier version that was loaded because the latest one can read its data.
+        // A fallback is not new: it is an earlier version that was loaded because it is compatible with the latest one.
         for version in versions.iter().filter(|version| !version.is_fallback) {
             info!(version = describe_version(version), "loaded a new schema version");
         }

@@ -1,7 +1,7 @@
 //! Fetches and compiles the versions of a registry subject that a route may use, at startup and at each refresh.
 //!
 //! The *primary version* comes first in a list of versions. It is the version that the configuration *pins* by its number, or else the
-//! latest at the first load. A *fallback* is an earlier Avro version whose data the latest can read. It encodes events that applications
+//! latest at the first load. A *fallback* is an earlier Avro version that is compatible with the latest. It encodes events that applications
 //! still write in the earlier format.
 
 use tokio::time::Instant;
@@ -16,6 +16,9 @@ use crate::schema::{
 
 /// How many versions before the latest are compared with a local file.
 const MAX_VERSIONS_COMPARED_WITH_FILE: usize = 20;
+
+/// Selects the latest version of a subject.
+const LATEST: Option<u32> = None;
 
 /// Fetches versions for one schema setting of a route: `avro.key`, `avro.value` or `json_schema`.
 #[derive(Clone, Copy)]
@@ -119,18 +122,18 @@ impl<'a> VersionSource<'a> {
         subject: &str,
         known: &[SchemaVersion],
     ) -> Result<Vec<SchemaVersion>, Failure> {
-        const LATEST: Option<u32> = None;
-
         let Some(primary) = known.first() else {
             let with_fallbacks = true;
             return self.fetch_initial_versions(subject, with_fallbacks).await;
         };
-        let (subject, latest) = match self.client.fetch_schema(subject, LATEST).await {
+        let (subject, latest) = match self.fetch_latest_in_context(subject, &primary.context).await
+        {
             // With the setting `shared`, a topic whose subject does not exist (404) borrows the versions of another topic's subject,
             // `primary.subject`. New versions are fetched from that other subject until the topic's own is registered.
-            Err(failure) if primary.subject != subject && failure.error_code() == Some("404") => {
-                (&*primary.subject, self.client.fetch_schema(&primary.subject, LATEST).await?)
-            }
+            Err(failure) if primary.subject != subject && failure.error_code() == Some("404") => (
+                &*primary.subject,
+                self.fetch_latest_in_context(&primary.subject, &primary.context).await?,
+            ),
             latest => (subject, latest?),
         };
         let is_known = |id| known.iter().any(|version| version.id == id);
@@ -148,7 +151,7 @@ impl<'a> VersionSource<'a> {
         let newest_was_deleted =
             latest.number.parse().is_ok_and(|number: u32| number < newest_known);
         let mut others = if newest_was_deleted {
-            // The new latest version may be able to read earlier ones that the deleted version could not.
+            // The new latest version may be compatible with earlier ones with which the deleted version was not.
             self.fetch_fallbacks(&latest).await?
         } else {
             self.fetch_between(&latest, newest_known).await?
@@ -157,12 +160,34 @@ impl<'a> VersionSource<'a> {
         Ok([vec![latest], others].concat())
     }
 
-    /// Fetches the earlier versions whose data `latest` can read. A JSON Schema has no fallbacks.
+    /// Fetches the latest version of `subject`. If the registry finds it outside `context`, the subject counts as missing, because the
+    /// schema IDs of different contexts are unrelated.
+    async fn fetch_latest_in_context(
+        self,
+        subject: &str,
+        context: &str,
+    ) -> Result<RegisteredSchema, Failure> {
+        let latest = self.client.fetch_schema(subject, LATEST).await?;
+        if latest.context != context {
+            let message = format!("subject `{subject}` is now in another schema context");
+            return Err(Failure::fixable(message)
+                .fix("register the subject in its former context, or reload the relay")
+                .code("404"));
+        }
+        Ok(latest)
+    }
+
+    /// Fetches the earlier versions with which `latest` is backward or forward compatible. A JSON Schema has no fallbacks.
+    ///
+    /// Under forward compatibility, producers are upgraded before consumers. While an application writes the earlier format, its
+    /// consumers therefore still read it, even if `latest` cannot.
     async fn fetch_fallbacks(self, latest: &SchemaVersion) -> Result<Vec<SchemaVersion>, Failure> {
-        let Some(reader) = latest.avro() else { return Ok(Vec::new()) };
+        let Some(newest) = latest.avro() else { return Ok(Vec::new()) };
         // Version numbers begin at 1, so the bound 0 excludes none.
         let mut versions = self.with_verified_url().fetch_between(latest, 0).await?;
-        versions.retain(|version| version.avro().is_some_and(|writer| reader.can_read(writer)));
+        let is_compatible =
+            |earlier: &AvroSchema| newest.can_read(earlier) || earlier.can_read(newest);
+        versions.retain(|version| version.avro().is_some_and(is_compatible));
         for version in &mut versions {
             version.is_fallback = true;
         }
@@ -181,7 +206,7 @@ impl<'a> VersionSource<'a> {
         let newest_number: u32 = newest.number.parse().unwrap_or(0);
         let numbers = after.saturating_add(1)..newest_number;
         for number in numbers.rev().take(MAX_OTHER_VERSIONS) {
-            if let Some(version) = self.fetch_if_usable(&newest.subject, number).await? {
+            if let Some(version) = self.fetch_if_usable(newest, number).await? {
                 versions.push(version);
             }
         }
@@ -207,7 +232,7 @@ impl<'a> VersionSource<'a> {
             && let Ok(latest_number) = candidate.number.parse::<u32>()
         {
             for number in (1..latest_number).rev().take(MAX_VERSIONS_COMPARED_WITH_FILE) {
-                let earlier = self.fetch_if_usable(&candidate.subject, number).await?;
+                let earlier = self.fetch_if_usable(&candidate, number).await?;
                 if let Some(earlier) = earlier
                     && earlier.avro() == Some(file)
                 {
@@ -224,15 +249,16 @@ impl<'a> VersionSource<'a> {
         .fix("register the file, and set `version` to its version"))
     }
 
-    /// Fetches a version. Returns `None` after a permanent failure, as when it was deleted or does not compile.
+    /// Fetches another version of the subject of `newer`. Returns `None` after a permanent failure, as when it was deleted or does not
+    /// compile, and if the registry substitutes a version from another context.
     async fn fetch_if_usable(
         self,
-        subject: &str,
+        newer: &SchemaVersion,
         number: u32,
     ) -> Result<Option<SchemaVersion>, Failure> {
-        match self.fetch(subject, Some(number)).await {
+        match self.fetch(&newer.subject, Some(number)).await {
             Err(failure) if failure.class() == FailureClass::Transient => Err(failure),
-            fetched => Ok(fetched.ok()),
+            fetched => Ok(fetched.ok().filter(|version| version.context == newer.context)),
         }
     }
 
@@ -255,6 +281,7 @@ impl<'a> VersionSource<'a> {
         }
 
         let id = found.id;
+        let context = found.context.clone();
         let number = found.version.clone();
         // The framing is the way a record carries its schema ID.
         let (schema, framing) = match (self.kind, found.kind.as_deref().unwrap_or("AVRO")) {
@@ -277,6 +304,7 @@ impl<'a> VersionSource<'a> {
         };
         Ok(SchemaVersion {
             subject: subject.to_owned(),
+            context,
             number,
             ..SchemaVersion::new(schema, id, framing)
         })
