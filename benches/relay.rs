@@ -140,6 +140,8 @@ mod receiver;
 // This module provides destinations that reject events on demand.
 #[path = "relay/refusing.rs"]
 mod refusing;
+#[path = "relay/registry.rs"]
+mod registry;
 #[path = "relay/report.rs"]
 mod report;
 #[path = "relay/requests.rs"]
@@ -227,6 +229,7 @@ fn main() {
         receipts::run_selected(&bench, &mut report).await;
         audit::run_selected(&bench, &mut report).await;
         schemas::run_selected(&bench, &mut report).await;
+        registry::run_selected(&bench, &mut report).await;
         schedule::run_selected(&bench, &mut report).await;
         polling::run_selected(&bench, &mut report).await;
         tenants::run_selected(&bench, &mut report).await;

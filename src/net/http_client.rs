@@ -1,11 +1,13 @@
 //! Sends HTTP requests with `reqwest` to a running relay, RabbitMQ's management API, schema registries, token
-//! endpoints and alert receivers. Each request builds its own client, so it picks up renewed certificate files.
+//! endpoints and alert receivers. Requests to one server share their connections, until a certificate file changes.
 //!
 //! No error here shows more of a URL than its origin, because the rest may be a secret.
 
 mod error;
 mod redirect;
 mod retry;
+mod pool;
+mod clients;
 mod transport;
 #[cfg(test)]
 mod tests;
@@ -18,10 +20,14 @@ use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 
 use crate::config::{Credentials, TlsFiles, percent_encode};
+pub(super) use clients::HttpOptions;
+pub use clients::USER_AGENT;
 pub use error::{HttpError, root_cause_message};
+pub(crate) use pool::RenewedPool;
+use redirect::RedirectedRequest;
 pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
-pub use transport::{USER_AGENT, proxy_for};
+pub use transport::proxy_for;
 
 /// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects, and are retried
 /// after a status that [`is_temporary`]. A response with an error status is still returned as `Ok`.
@@ -32,7 +38,7 @@ pub struct Peer<'a> {
     /// The server's name in error messages, such as "the schema registry".
     pub name: &'a str,
     pub credentials: Option<&'a Credentials>,
-    /// The certificate files for `https`, which are read for every request.
+    /// The certificate files for `https`, which are checked for changes before every request.
     pub tls: &'a TlsFiles,
 }
 
@@ -87,12 +93,12 @@ impl Peer<'_> {
         let has_client_certificate = self.tls.identity.is_some();
         let has_credentials =
             self.credentials.is_some() || has_client_certificate || !url.username().is_empty();
-        let transport = Transport::new(&url, self.name, self.tls, may_use_proxy, |client| {
-            client.redirect(redirect::policy(is_get, has_credentials))
-        })?;
+        let redirects = Some(RedirectedRequest { is_get, has_credentials });
+        let options = HttpOptions { may_use_proxy, redirects, ..HttpOptions::default() };
+        let transport = Transport::new(&url, self.name, self.tls, options)?;
 
         let method = if is_get { Method::GET } else { Method::POST };
-        // If a proxy fails, the transport can send the request again directly, so the server may receive it twice. Retrying a 502 has
+        // If a proxy or a connection fails, the transport can resend the request, so the server may receive it twice. Retrying a 502 has
         // the same risk, because the server behind the gateway may already have handled the request. The transport may therefore repeat
         // exactly the requests that the caller would retry after a 502.
         let is_repeatable = should_retry(StatusCode::BAD_GATEWAY);

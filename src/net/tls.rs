@@ -1,13 +1,14 @@
 //! Configures rustls for connections to brokers and HTTP servers, and for the relay's own HTTP endpoint. It also
 //! turns TLS errors into failures with a fix.
 //!
-//! Nothing is cached, so each new client connection picks up renewed certificate files. A parameter named `setting`
-//! is the configuration key of a file, for use in messages.
+//! Each new configuration reads its certificate files again. Only the system's CAs for HTTP clients are cached, in the submodule
+//! `system`. A parameter named `setting` is the configuration key of a file, for use in messages.
 //!
 //! The submodule `pinned` has a verifier that trusts one given server certificate, whatever its issuer. CLI commands use it to reach
 //! the relay's HTTP endpoint.
 
 mod pinned;
+mod system;
 
 use std::error::Error as StdError;
 use std::io;
@@ -25,6 +26,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use self::system::{SYSTEM_VERIFIER, SystemVerifier};
 use crate::config::{HttpTls, TlsFiles};
 use crate::primitives::failure::Failure;
 
@@ -128,6 +130,37 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
         return Ok(config);
     }
 
+    config_with_roots(roots, files)
+}
+
+/// Builds an HTTP client's configuration. Unlike [`client_config`], it uses the cache of the system's CAs.
+///
+/// A client for plain HTTP needs one too, because a proxy or a redirect may lead to TLS. It reads the system's CAs only when that
+/// happens. If one of its `files` is unusable, it trusts no CA instead of failing.
+pub(crate) fn http_client_config(
+    files: &TlsFiles,
+    is_https: bool,
+) -> Result<ClientConfig, Failure> {
+    let config = if files.ca_file.is_some() || files.pinned.is_some() {
+        client_config(files)
+    } else {
+        if is_https {
+            SYSTEM_VERIFIER.require_roots()?;
+        }
+        config_with_cached_system_roots(files)
+    };
+    if is_https { config } else { config.or_else(|_| config_without_roots()) }
+}
+
+fn config_with_cached_system_roots(files: &TlsFiles) -> Result<ClientConfig, Failure> {
+    let mut config = config_with_roots(RootCertStore::empty(), files)?;
+    let verifier = Arc::<SystemVerifier>::clone(&SYSTEM_VERIFIER);
+    config.dangerous().set_certificate_verifier(verifier);
+    Ok(config)
+}
+
+/// Builds a configuration that trusts `roots`, and presents the client certificate of `files` if there is one.
+fn config_with_roots(roots: RootCertStore, files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let builder = builder_with_roots(roots)?;
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());

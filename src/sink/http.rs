@@ -5,12 +5,10 @@
 //!
 //! - `connect` tests that the receiver can be reached, and builds the HTTP client.
 //! - `message` builds and signs the request for an event.
-//! - `pool` replaces the client's connections from time to time.
 //! - `status` turns a response's status code into the result of the delivery.
 
 mod connect;
 mod message;
-mod pool;
 mod status;
 
 use std::time::Duration;
@@ -20,10 +18,9 @@ use hyper::Response;
 use reqwest::Body;
 use tokio::time::timeout;
 
-use self::pool::RenewedPool;
 use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::HttpSinkConfig;
-use crate::net::http_client::root_cause_message;
+use crate::net::http_client::{RenewedPool, root_cause_message};
 use crate::net::tls;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::routing::RoutedEvent;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// The registry's error code for an unknown subject.
 const SUBJECT_NOT_FOUND: u32 = 40401;
@@ -38,6 +38,8 @@ impl MockRegistry {
         let state = Arc::new(Mutex::new(RegistryState::default()));
         let shared_state = Arc::clone(&state);
         let task = tokio::spawn(async move {
+            // The task owns the connections, so that dropping the registry closes them.
+            let mut connections = JoinSet::new();
             while let Ok((socket, _)) = listener.accept().await {
                 let state = Arc::clone(&shared_state);
                 let service = service_fn(move |request: Request<_>| {
@@ -45,7 +47,8 @@ impl MockRegistry {
                     let response = Response::builder().status(status).body(body.to_string());
                     async { Ok::<_, Infallible>(response.unwrap()) }
                 });
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
+                connections
+                    .spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
             }
         });
         Self { url, state, task }

@@ -22,16 +22,7 @@ const CRATE_OWNERS: [(&str, &[&str]); 17] = [
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
-    (
-        "reqwest",
-        &[
-            "net/http_client",
-            "net/aws/connector",
-            "net/aws/container",
-            "net/otlp/client",
-            "sink/http",
-        ],
-    ),
+    ("reqwest", &["net/http_client", "net/aws/connector", "net/aws/container", "sink/http"]),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
     ("aws_sigv4", &["net/aws"]),

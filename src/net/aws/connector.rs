@@ -14,11 +14,10 @@ use aws_smithy_runtime_api::client::runtime_components::RuntimeComponents;
 use aws_smithy_types::body::SdkBody;
 use bytes::Bytes;
 use hyper::Response;
-use reqwest::redirect::Policy;
-use reqwest::{ClientBuilder, Method, Url};
+use reqwest::{Method, Url};
 
 use crate::config::TlsFiles;
-use crate::net::http_client::{HttpError, Transport, is_temporary};
+use crate::net::http_client::{HttpError, HttpOptions, Transport, is_temporary};
 
 /// Fragments of the STS error responses that report a transient failure although their status is 400.
 const TEMPORARY_CODES: [&str; 2] = ["<Code>Throttling", "<Code>IDPCommunicationError<"];
@@ -48,12 +47,16 @@ impl Connector {
         // proxy, which would see the credentials, or would return those of the machine that the proxy runs on.
         let may_use_proxy = url.scheme() == "https";
         let service_name = "AWS";
-        let transport = Transport::new(&url, service_name, &files, may_use_proxy, |it| {
-            self.configure_client(it)
-        })?;
+        let options = HttpOptions {
+            may_use_proxy,
+            redirects: None,
+            connect_timeout: self.timeouts.connect_timeout(),
+            read_timeout: self.timeouts.read_timeout(),
+        };
+        let transport = Transport::new(&url, service_name, &files, options)?;
 
         let body = request.body().bytes().unwrap_or_default().to_vec();
-        // Requesting credentials twice is harmless, so the transport may send the request again directly if a proxy fails.
+        // Requesting credentials twice is harmless, so the transport may send the request again if a proxy or a connection fails.
         let is_repeatable = true;
         let sending = transport.send(method, is_repeatable, move |mut builder| {
             for (name, value) in request.headers() {
@@ -62,17 +65,6 @@ impl Connector {
             builder.body(body)
         });
         sending.await
-    }
-
-    /// Applies the SDK's timeouts, and disables redirects.
-    fn configure_client(&self, mut client: ClientBuilder) -> ClientBuilder {
-        if let Some(timeout) = self.timeouts.connect_timeout() {
-            client = client.connect_timeout(timeout);
-        }
-        if let Some(timeout) = self.timeouts.read_timeout() {
-            client = client.read_timeout(timeout);
-        }
-        client.redirect(Policy::none())
     }
 }
 

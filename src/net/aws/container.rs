@@ -7,7 +7,6 @@ use std::{env, fs};
 
 use aws_credential_types::Credentials;
 use reqwest::header::{AUTHORIZATION, HeaderValue};
-use reqwest::redirect::Policy;
 use reqwest::{Method, Url};
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -15,7 +14,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::identity::Identity;
 use crate::config::{AwsIam, TlsFiles};
-use crate::net::http_client::{HttpError, Transport, is_temporary};
+use crate::net::http_client::{HttpError, HttpOptions, Transport, is_temporary};
 use crate::primitives::failure::Failure;
 
 /// What `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI` is relative to.
@@ -69,17 +68,12 @@ impl ContainerEndpoint {
 
     pub(super) async fn fetch_identity(self) -> Result<Identity, Failure> {
         let failed = |error: HttpError| Failure::transient(format!("{ERROR_CONTEXT}: {error}"));
-        let no_redirects = |client: reqwest::ClientBuilder| client.redirect(Policy::none());
-        let may_use_proxy = false;
+        let options =
+            HttpOptions { may_use_proxy: false, redirects: None, ..HttpOptions::default() };
         let server_name_in_errors = "AWS";
-        let transport = Transport::new(
-            &self.url,
-            server_name_in_errors,
-            &TlsFiles::default(),
-            may_use_proxy,
-            no_redirects,
-        )
-        .map_err(failed)?;
+        let transport =
+            Transport::new(&self.url, server_name_in_errors, &TlsFiles::default(), options)
+                .map_err(failed)?;
 
         let is_repeatable = true;
         let sending = transport

@@ -17,11 +17,18 @@ pub struct RefusedRedirect {
     reason: &'static str,
 }
 
-/// Returns the redirect policy for one request.
-///
-/// `has_credentials` says whether the request has a password, a token or a TLS client certificate. If so, a redirect to another origin is
-/// refused. Removing the `Authorization` header would not be enough, because the client would still present its certificate.
-pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
+/// The properties of a request that decide which redirects are safe for it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::net) struct RedirectedRequest {
+    pub is_get: bool,
+    /// Whether the request has a password, a token or a TLS client certificate. If so, a redirect to another origin is refused.
+    /// Removing the `Authorization` header would not be enough, because the client would still present its certificate.
+    pub has_credentials: bool,
+}
+
+/// Returns the redirect policy for one kind of request.
+pub(super) fn policy(request: RedirectedRequest) -> Policy {
+    let RedirectedRequest { is_get, has_credentials } = request;
     Policy::custom(move |attempt| {
         let status = attempt.status();
         let next = attempt.url();

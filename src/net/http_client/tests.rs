@@ -6,6 +6,8 @@
 //! A `Peer` is the client for any server. It treats 429 and every 5xx status as temporary, and then makes up to three attempts.
 //! A `RelayPeer` is the client for a running relay's own endpoint.
 
+mod reuse;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,7 +57,9 @@ impl Server {
                     request.push(stream.read_u8().await.unwrap());
                 }
                 seen.lock().push(String::from_utf8(request).unwrap());
-                let head = format!("HTTP/1.1 {response}\r\nContent-Length: {length}\r\n\r\n");
+                let head = format!(
+                    "HTTP/1.1 {response}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+                );
                 stream.write_all((head + &"x".repeat(length)).as_bytes()).await.ok();
             }
         });

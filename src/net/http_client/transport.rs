@@ -5,82 +5,47 @@
 //! This keeps a deployment working that sets a proxy but omits an internal host from `NO_PROXY`. Such an omission goes unnoticed until
 //! an upgrade, because releases before 0.3.0 ignore the proxy variables.
 
-use std::time::Duration;
-
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Response;
 use hyper_util::client::proxy::matcher::Matcher;
-use reqwest::{Body, Client, ClientBuilder, Method, Request, RequestBuilder, Url};
+use reqwest::{Body, Method, RequestBuilder, Url};
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::HttpResult;
+use super::clients::{HttpOptions, ServerClients};
 use super::error::{HttpError, RESPONSE_TIMEOUT, error_chain, root_cause_message};
 use super::redirect::RefusedRedirect;
 use crate::config::TlsFiles;
 use crate::net::tls;
 
-pub const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
-
 pub(super) const MAX_RESPONSE_BODY_BYTES: usize = 32 << 20;
-
-/// The connect timeout when bypassing the proxy. It is short because, where a proxy is mandatory, a firewall may
-/// silently drop direct connections.
-const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An HTTP client for one URL.
 pub(in crate::net) struct Transport<'a> {
-    client: Client,
-    /// If `client` uses a proxy, this is the proxy's `host:port` and a second client that connects directly.
-    proxy: Option<(String, Client)>,
+    files: TlsFiles,
+    options: HttpOptions,
+    /// The `host:port` of the proxy, if requests use one.
+    proxy: Option<String>,
     url: Url,
     /// The server's name in messages, such as "the schema registry".
     name: &'a str,
 }
 
 impl<'a> Transport<'a> {
-    /// Builds the client without connecting. `configure` must set the redirect policy, and may set other options.
+    /// Creates the transport without connecting. It fails if the certificates that `url` needs are unusable.
     pub(in crate::net) fn new(
         url: &Url,
         name: &'a str,
         files: &TlsFiles,
-        may_use_proxy: bool,
-        configure: impl Fn(ClientBuilder) -> ClientBuilder,
+        options: HttpOptions,
     ) -> Result<Self, HttpError> {
-        let tls = match url.scheme() {
-            "https" => tls::client_config(files),
-            // The URL is plain HTTP, but a proxy or a redirect may still need TLS. If the CA certificates cannot be loaded, the client
-            // trusts no CA instead of failing, so that plain HTTP works on a system that has none.
-            _ if may_use_proxy => {
-                tls::client_config(files).or_else(|_| tls::config_without_roots())
-            }
-            _ => tls::config_without_roots(),
-        };
-        let tls = tls.map_err(HttpError::Tls)?;
-
-        let builder = || {
-            let client = Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .user_agent(USER_AGENT)
-                // After a redirect, `Referer` would reveal the original URL, which may contain a secret.
-                .referer(false)
-                // No idle connection is kept, so each request opens a new one.
-                .pool_max_idle_per_host(0);
-            configure(client)
-        };
-        let build = |configured: ClientBuilder| {
-            configured.build().map_err(|error| HttpError::Connect(root_cause_message(&error)))
-        };
-        let client = build(if may_use_proxy { builder() } else { builder().no_proxy() })?;
-        let proxy = match proxy_for(url) {
-            Some(address) if may_use_proxy => {
-                let direct_client =
-                    build(builder().no_proxy().connect_timeout(DIRECT_CONNECT_TIMEOUT))?;
-                Some((address, direct_client))
-            }
-            _ => None,
-        };
-        Ok(Self { client, proxy, url: url.clone(), name })
+        let may_need_tls = url.scheme() == "https" || options.may_use_proxy;
+        let files = if may_need_tls { files.clone() } else { TlsFiles::default() };
+        // The clients are not kept, because `send` may run on another runtime, or after the files have changed.
+        ServerClients::get(url, &files, options)?;
+        let proxy = if options.may_use_proxy { proxy_for(url) } else { None };
+        Ok(Self { files, options, proxy, url: url.clone(), name })
     }
 
     /// Sends a request. If the proxy seems to have caused a failure, the request is sent again over a direct connection. Unless
@@ -91,19 +56,25 @@ impl<'a> Transport<'a> {
         is_repeatable: bool,
         add_headers_and_body: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> HttpResult {
-        let request = add_headers_and_body(self.client.request(method, self.url.clone()));
+        let clients = ServerClients::get(&self.url, &self.files, self.options)?;
+        let request = add_headers_and_body(clients.pool.client().request(method, self.url.clone()));
         // The URL is already parsed, so an error here means that the credentials are not a valid header value.
         let request = request.build().map_err(|_| HttpError::Credentials)?;
         let request_copy = request.try_clone();
-        let first_result = self.execute(&self.client, request).await;
+        let sending = Box::pin(clients.execute(request, is_repeatable));
+        let first_result = self.read_response(sending).await;
+        let is_healthy = first_result.as_ref().is_ok_and(|it| !it.status().is_server_error());
+        if !is_healthy {
+            clients.pool.on_failure();
+        }
 
-        let (Some((proxy, direct_client)), Some(request_copy)) = (&self.proxy, request_copy) else {
+        let (Some(proxy), Some(request_copy)) = (&self.proxy, request_copy) else {
             return first_result;
         };
         if !should_bypass_proxy(&first_result, is_repeatable) {
             return first_result;
         }
-        let Ok(direct) = self.execute(direct_client, request_copy).await else {
+        let Ok(direct) = self.read_response(clients.direct.execute(request_copy)).await else {
             return first_result;
         };
 
@@ -122,9 +93,12 @@ impl<'a> Transport<'a> {
         Ok(direct)
     }
 
-    /// Sends `request` with `client`, and reads the whole response.
-    async fn execute(&self, client: &Client, request: Request) -> HttpResult {
-        let response = timeout(RESPONSE_TIMEOUT, client.execute(request)).await;
+    /// Waits until `sending` returns the headers, and reads the whole response.
+    async fn read_response(
+        &self,
+        sending: impl Future<Output = reqwest::Result<reqwest::Response>>,
+    ) -> HttpResult {
+        let response = timeout(RESPONSE_TIMEOUT, sending).await;
         let response = response
             .map_err(|_| HttpError::ResponseTimeout)?
             .map_err(|it| self.classify_error(&it))?;
@@ -147,7 +121,7 @@ impl<'a> Transport<'a> {
             HttpError::Tls(failure)
         } else if !error.is_connect() {
             HttpError::ConnectionLost(root_cause_message(error))
-        } else if let Some((proxy, _)) = &self.proxy {
+        } else if let Some(proxy) = &self.proxy {
             HttpError::Proxy { proxy: proxy.clone(), reason: root_cause_message(error) }
         } else {
             HttpError::Connect(root_cause_message(error))

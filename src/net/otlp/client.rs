@@ -13,11 +13,10 @@ use hyper::{Request, Response};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use parking_lot::Mutex;
 use prost::Message as _;
-use reqwest::redirect::Policy;
 
 use super::{env_var, otlp_env_var};
 use crate::config::TlsFiles;
-use crate::net::http_client::{Transport, is_localhost, join_url};
+use crate::net::http_client::{HttpOptions, Transport, is_localhost, join_url};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -29,6 +28,7 @@ const MAX_MESSAGE_CHARS: usize = 300;
 #[derive(Clone)]
 pub(super) struct CollectorClient {
     transport: Arc<Transport<'static>>,
+    request_timeout: Duration,
     /// What went wrong with the last request, if anything. The export thread takes it after each batch.
     pub(super) last_problem: Arc<Mutex<Option<ExportProblem>>>,
 }
@@ -73,12 +73,14 @@ impl CollectorClient {
             .filter(|it| *it > 0)
             .unwrap_or(DEFAULT_TIMEOUT_MS);
         let may_use_proxy = !is_localhost(url.as_str());
-        let transport = Transport::new(&url, "the OTLP collector", &tls, may_use_proxy, |client| {
-            client.redirect(Policy::none()).timeout(Duration::from_millis(timeout_ms))
-        });
-        let transport = transport
+        let options = HttpOptions { may_use_proxy, redirects: None, ..HttpOptions::default() };
+        let transport = Transport::new(&url, "the OTLP collector", &tls, options)
             .map_err(|error| Failure::fixable("cannot create the OTLP client").cause(error))?;
-        Ok(Self { transport: transport.into(), last_problem: Arc::default() })
+        Ok(Self {
+            transport: transport.into(),
+            request_timeout: Duration::from_millis(timeout_ms),
+            last_problem: Arc::default(),
+        })
     }
 }
 
@@ -89,11 +91,13 @@ impl opentelemetry_http::HttpClient for CollectorClient {
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {
         let (head, body) = request.into_parts();
-        // If a proxy fails, the transport may send the request again directly, even if the collector then gets the spans twice.
+        // If a proxy or a connection fails, the transport may send the request again, even if the collector then gets the spans twice.
         let is_repeatable = true;
         let response = self
             .transport
-            .send(head.method, is_repeatable, |builder| builder.headers(head.headers).body(body))
+            .send(head.method, is_repeatable, |builder| {
+                builder.headers(head.headers).body(body).timeout(self.request_timeout)
+            })
             .await;
         *self.last_problem.lock() = match &response {
             Ok(response) => partial_success(response),

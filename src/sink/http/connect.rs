@@ -11,9 +11,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::HttpConnection;
-use super::pool::RenewedPool;
 use crate::config::{EndpointConfig, HttpSinkConfig, http_address};
-use crate::net::http_client::{USER_AGENT, is_localhost, proxy_for, root_cause_message};
+use crate::net::http_client::{
+    RenewedPool, USER_AGENT, is_localhost, proxy_for, root_cause_message,
+};
 use crate::net::tls;
 use crate::primitives::failure::Failure;
 use crate::sink::request::Connector;
@@ -34,11 +35,8 @@ impl Connector for HttpConnector {
 
     async fn connect(&self) -> Result<HttpConnection, Failure> {
         let EndpointConfig { address, tls: tls_settings, .. } = &self.0.endpoint;
-        let tls = match tls::client_config(tls_settings) {
-            // The client needs a TLS configuration even for plain HTTP, where one without trusted CAs is enough.
-            Err(_) if address.starts_with("http:") => tls::config_without_roots()?,
-            tls => tls?,
-        };
+        let is_https = !address.starts_with("http:");
+        let tls = tls::http_client_config(tls_settings, is_https)?;
 
         // This is the `host:port` of the proxy that the environment selects, for example with `HTTPS_PROXY`.
         let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));

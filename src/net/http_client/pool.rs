@@ -1,4 +1,4 @@
-//! Renews the webhook sink's pooled connections, so that they follow a change in DNS or at a load balancer. Each
+//! Renews pooled HTTP connections, so that they follow a change in DNS or at a load balancer. Each
 //! `reqwest` client owns a connection pool, so this is done by replacing the client.
 
 use std::time::Duration;
@@ -8,31 +8,31 @@ use reqwest::Client;
 use tokio::time::Instant;
 
 /// How long a client is used before it is replaced.
-const MAX_AGE: Duration = Duration::from_secs(300);
-/// A failed request replaces the client once it is this old. Without this minimum, one ordering key that keeps failing
-/// would force a new handshake for every request of the other keys.
+pub(super) const MAX_AGE: Duration = Duration::from_secs(300);
+/// A failed request replaces the client once it is this old. Without this minimum, one request that keeps failing
+/// would force a new handshake for every other request.
 const MAX_AGE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 type ClientFactory = Box<dyn Fn() -> reqwest::Result<Client> + Send + Sync>;
 
 /// An HTTP client that is replaced, together with its pooled connections, when it gets too old.
-pub(super) struct RenewedPool {
+pub(crate) struct RenewedPool {
     build: ClientFactory,
     /// The client in use, and when it was built.
     current: Mutex<(Client, Instant)>,
 }
 
 impl RenewedPool {
-    pub(super) fn new(build: ClientFactory) -> reqwest::Result<Self> {
+    pub(crate) fn new(build: ClientFactory) -> reqwest::Result<Self> {
         Ok(Self { current: Mutex::new((build()?, Instant::now())), build })
     }
 
-    pub(super) fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         self.renew_if_older_than(MAX_AGE)
     }
 
     /// Replaces the client early after a failed request, because new connections may reach a healthy server.
-    pub(super) fn on_failure(&self) {
+    pub(crate) fn on_failure(&self) {
         self.renew_if_older_than(MAX_AGE_AFTER_FAILURE);
     }
 
