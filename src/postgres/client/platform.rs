@@ -10,19 +10,39 @@ use crate::primitives::shell;
 pub enum HostingPlatform {
     Rds,
     CloudSql,
+    AlloyDb,
     Azure,
     Neon,
+    PlanetScale,
     Supabase,
     Patroni,
     CloudNativePg,
 }
 
+impl HostingPlatform {
+    /// Says when this platform drops a logical slot of its own accord, whatever `max_slot_wal_keep_size` allows. Returns `None` if it
+    /// is not known to drop slots that fall behind.
+    pub fn slot_drop_policy(self) -> Option<&'static str> {
+        match self {
+            Self::Neon => Some(
+                "Neon drops a slot that is about 40 hours behind, even while a relay is connected",
+            ),
+            Self::Azure => Some("Azure drops an inactive slot when the storage is nearly full"),
+            _ => None,
+        }
+    }
+}
+
 /// Each entry has a platform, a role that it creates and a setting that it defines. Both must exist for it to be detected.
-const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 6] = [
+/// The first match wins.
+const PLATFORM_SIGNATURES: [(HostingPlatform, &str, &str); 8] = [
     (HostingPlatform::Rds, "rds_superuser", "rds.logical_replication"),
+    (HostingPlatform::AlloyDb, "alloydbsuperuser", "alloydb.logical_decoding"),
     (HostingPlatform::CloudSql, "cloudsqlsuperuser", "cloudsql.logical_decoding"),
     (HostingPlatform::Azure, "azure_pg_admin", "azure.extensions"),
     (HostingPlatform::Neon, "neon_superuser", "neon.timeline_id"),
+    // PlanetScale is recognized by its role alone, so this names a setting that every server has.
+    (HostingPlatform::PlanetScale, "pscale_superuser", "wal_level"),
     // Supabase's own settings exist only once `supautils` is loaded, so this names a setting that every server has.
     (HostingPlatform::Supabase, "supabase_admin", "wal_level"),
     (HostingPlatform::CloudNativePg, "streaming_replica", "cnpg.config_sha256"),
@@ -62,6 +82,8 @@ impl ManagedServer {
         let is_patroni: bool = row.get(1);
         let platform =
             match PLATFORM_SIGNATURES.iter().find(|(_, role, _)| found_roles.contains(role)) {
+                // This is AlloyDB Omni, the self-hosted edition, which `gcloud` cannot configure.
+                Some((HostingPlatform::AlloyDb, ..)) if is_patroni => HostingPlatform::Patroni,
                 Some((platform, ..)) => *platform,
                 None if is_patroni => HostingPlatform::Patroni,
                 None => return Ok(None),
@@ -77,9 +99,13 @@ impl ManagedServer {
             HostingPlatform::CloudSql if is_wal_level => {
                 ("cloudsql.logical_decoding", "on".to_owned())
             }
-            HostingPlatform::Rds | HostingPlatform::CloudSql | HostingPlatform::Azure => {
-                (name, in_megabytes(value))
+            HostingPlatform::AlloyDb if is_wal_level => {
+                ("alloydb.logical_decoding", "on".to_owned())
             }
+            HostingPlatform::Rds
+            | HostingPlatform::CloudSql
+            | HostingPlatform::AlloyDb
+            | HostingPlatform::Azure => (name, in_megabytes(value)),
             _ => (name, value.to_owned()),
         };
 
@@ -99,6 +125,14 @@ impl ManagedServer {
                 let patch = command("gcloud sql instances patch INSTANCE", &[&flags]);
                 format!("{patch} (also list all existing flags, or they are reset)")
             }
+            HostingPlatform::AlloyDb => {
+                let flags = format!("--database-flags={assignment}");
+                let update = command(
+                    "gcloud alloydb instances update INSTANCE",
+                    &["--cluster=CLUSTER", "--region=REGION", &flags],
+                );
+                format!("{update} (also list all existing flags)")
+            }
             HostingPlatform::Azure => command(
                 "az postgres flexible-server parameter set --resource-group GROUP",
                 &["--server-name", "SERVER", "--name", name, "--value", &value],
@@ -107,6 +141,10 @@ impl ManagedServer {
                 "enable Logical Replication in the project settings of the Neon console".to_owned()
             }
             HostingPlatform::Neon => format!("ask Neon support to set `{name}` to `{value}`"),
+            HostingPlatform::PlanetScale => format!(
+                "set `{name}` to `{value}` under Clusters > Parameters in the PlanetScale \
+                 dashboard, or ask its support if that is not listed"
+            ),
             HostingPlatform::Supabase => command(
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
@@ -161,7 +199,7 @@ mod tests {
             assert!(["verify-full", "verify-ca"].contains(&settings.encryption.mode.name()));
             count += 1;
         }
-        // The page has five examples, and none may be missed by the search above.
-        assert_eq!(count, 5);
+        // The page has six examples, and none may be missed by the search above.
+        assert_eq!(count, 6);
     }
 }

@@ -67,7 +67,7 @@ impl Settings {
             );
         }
         // These services run the pooler on another port of the database's host.
-        let same_host_domains = ["supabase.co", "postgres.database.azure.com"];
+        let same_host_domains = ["supabase.co", "postgres.database.azure.com", "psdb.cloud"];
         if same_host_domains.iter().any(|known| domain.ends_with(known)) {
             return "connect to port 5432".to_owned();
         }
@@ -101,6 +101,7 @@ mod tests {
             ),
             ("postgres://relay@db.abcd.supabase.co:6543/postgres", "port 5432"),
             ("postgres://relay@shop.postgres.database.azure.com:6432/d", "port 5432"),
+            ("postgres://relay.x1@eu-west-1.pg.psdb.cloud:6432/d", "port 5432"),
             ("postgres://u@shop.proxy-x1.eu-west-1.rds.amazonaws.com/d", "the database endpoint"),
             ("postgres://u@db:6432/d", "the PostgreSQL host and port"),
             ("postgres:///d?host=/run/pgbouncer&user=u", "the PostgreSQL host and port"),

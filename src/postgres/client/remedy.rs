@@ -44,9 +44,16 @@ impl Remedy {
                     settings.iter().map(|(name, value)| instructions_to_set(name, value)).collect();
                 format!("{}, then restart the server", steps.join(", "))
             }
-            Self::GrantReplication(role) => {
-                let role = escape_identifier(role);
-                match managed.map(|managed| managed.platform) {
+            Self::GrantReplication(user) => {
+                let platform = managed.map(|managed| managed.platform);
+                let role = match (platform, user.rsplit_once('.')) {
+                    // PlanetScale logs the user `ROLE.BRANCH` in as `ROLE`.
+                    (Some(HostingPlatform::PlanetScale), Some((role, _branch))) => {
+                        escape_identifier(role)
+                    }
+                    _ => escape_identifier(user),
+                };
+                match platform {
                     Some(HostingPlatform::Rds) => format!("`GRANT rds_replication TO {role}`"),
                     _ => format!("`ALTER ROLE {role} REPLICATION`"),
                 }
@@ -99,6 +106,14 @@ mod tests {
         let remedy = Remedy::set("synchronized_standby_slots", "a, b", no_note);
         let fix = remedy.render(Some(&managed(HostingPlatform::Azure)));
         assert!(fix.ends_with(" --value 'a, b'`"), "{fix}");
+    }
+
+    #[test]
+    fn only_planetscale_removes_the_branch_from_the_user_name() {
+        let remedy = Remedy::GrantReplication("relay.x1".to_owned());
+        let fix_on = |platform| remedy.render(Some(&managed(platform)));
+        assert_eq!(fix_on(HostingPlatform::PlanetScale), "`ALTER ROLE \"relay\" REPLICATION`");
+        assert_eq!(fix_on(HostingPlatform::AlloyDb), "`ALTER ROLE \"relay.x1\" REPLICATION`");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Checks, for `pgoutbox check`, that the relay's slot would survive a failover, and that the cluster has only one primary.
 //!
 //! The slot survives if the promoted standby has a synchronized *copy* of it. PostgreSQL 17 and later can synchronize
-//! failover slots. Patroni and CloudNativePG have their own settings for this, and Patroni drops slots that it does not know.
+//! failover slots. Patroni, CloudNativePG and PlanetScale have their own settings for this, and Patroni drops slots that it does not know.
 
 use serde_json::json;
 
@@ -97,6 +97,9 @@ pub(super) async fn check(
         }
         _ if supports_failover_slots && !slot.failover && !is_copied_by_manager => {
             Some(not_a_failover_slot_warning(settings, name))
+        }
+        Some(managed) if managed.platform == HostingPlatform::PlanetScale && !is_copied => {
+            Some(planetscale_warning(name))
         }
         _ => None,
     };
@@ -194,6 +197,17 @@ fn cloudnativepg_warning(slot: &str, cluster: &str, supports_failover_slots: boo
         format!("is not synchronized to any standby of this CloudNativePG cluster: {FAILOVER_CONSEQUENCE}"),
     )
     .fix(format!("`{patch}`"))
+}
+
+/// Warns that no standby of a PlanetScale cluster has the slot. PlanetScale keeps only the slots that its configuration names.
+fn planetscale_warning(slot: &str) -> Finding {
+    let message = format!(
+        "is not synchronized to any standby of this PlanetScale cluster: {FAILOVER_CONSEQUENCE}"
+    );
+    Finding::warning(format!("slot `{slot}`"), message).fix(format!(
+        "under Clusters > Parameters in the PlanetScale dashboard, add `{slot}` to Logical slot name, set \
+         `sync_replication_slots` and `hot_standby_feedback` to `on`, and apply the changes"
+    ))
 }
 
 /// Warns that the slot `name` is not a failover slot. The fix stops the relay, because an active slot cannot be altered,

@@ -7,24 +7,23 @@ use std::io;
 use std::path::Path;
 
 use crate::config::WalVolume;
+use crate::postgres::client::{HasSqlState as _, ManagedServer, SqlSession, SqlState};
 use crate::postgres::preflight::Context;
 use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::slot::SlotInfo;
+use crate::primitives::advice::RECOVER;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_bytes, show_seconds};
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
-/// Returns three columns:
-///
-/// 1. `max_slot_wal_keep_size`, converted from MiB to bytes. It is negative if there is no limit.
-/// 2. The bytes of WAL written since the statistics were reset.
-/// 3. The seconds since that reset.
-const LIMIT_AND_WAL_WRITTEN: &str = "\
-SELECT (SELECT setting::float8 * 1048576
-        FROM pg_settings WHERE name = 'max_slot_wal_keep_size'),
-       wal_bytes::float8,
-       extract(epoch FROM clock_timestamp() - stats_reset)::float8
+/// Returns `max_slot_wal_keep_size` in bytes, or -1 if there is no limit.
+const SLOT_LIMIT_SQL: &str =
+    "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))::float8";
+
+/// Returns the bytes of WAL written since the statistics were reset, and the seconds since that reset.
+const WAL_WRITTEN_SQL: &str = "\
+SELECT wal_bytes::float8, extract(epoch FROM clock_timestamp() - stats_reset)::float8
 FROM pg_stat_wal";
 
 const SUBJECT: &str = "`max_slot_wal_keep_size`";
@@ -37,7 +36,8 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1_073_741_824.0;
 
-/// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and the write rate.
+/// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and the write rate. Also says
+/// if the hosting service may drop the slot before that limit is reached.
 pub(super) async fn check_retention(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -46,16 +46,45 @@ pub(super) async fn check_retention(
     let mut findings: Vec<Finding> =
         slot.and_then(|slot| check_wal_status(name, slot)).into_iter().collect();
 
-    let row =
-        context.session.query_one("reading WAL statistics", LIMIT_AND_WAL_WRITTEN, &[]).await?;
-    let limit: f64 = row.get(0);
+    let session = context.session;
+    let limit: f64 = session.query_one("reading the slot limit", SLOT_LIMIT_SQL, &[]).await?.get(0);
     if limit >= 0.0 {
         findings.extend(check_volume_size(limit, context.config.monitor.wal_volume.as_ref()));
-        let written_bytes = row.get(1);
-        let elapsed_seconds = row.get(2);
-        findings.push(check_write_rate(limit, written_bytes, elapsed_seconds));
+        findings.push(check_limit_against_statistics(session, limit).await?);
+    }
+
+    // This is not a warning, because no setting of the user's could clear it.
+    let managed = ManagedServer::detect(session).await?;
+    if let Some(policy) = managed.and_then(|managed| managed.platform.slot_drop_policy()) {
+        let message = format!(
+            "whatever `max_slot_wal_keep_size` allows, {policy}; the relay then halts until you run \
+             `{RECOVER}`, even with `on_slot_lost: recover`"
+        );
+        findings.push(Finding::ok("hosting service", message));
     }
     Ok(findings)
+}
+
+/// Compares the `limit`, in bytes, with the write rate in `pg_stat_wal`. Aurora rejects that view, which is no fault of the setup.
+async fn check_limit_against_statistics(
+    session: &SqlSession,
+    limit: f64,
+) -> Result<Finding, Failure> {
+    match session.query_one("reading WAL statistics", WAL_WRITTEN_SQL, &[]).await {
+        Ok(row) => {
+            let written_bytes = row.get(0);
+            let elapsed_seconds = row.get(1);
+            Ok(check_write_rate(limit, written_bytes, elapsed_seconds))
+        }
+        Err(failure) if failure.is(SqlState::FEATURE_NOT_SUPPORTED) => {
+            let message = format!(
+                "is {}; how long that lasts is unknown, because this server does not support `pg_stat_wal`",
+                show_bytes(limit)
+            );
+            Ok(Finding::ok(SUBJECT, message))
+        }
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Reports how long an outage the `limit`, in bytes, allows on a server that has written `bytes` of WAL in `seconds`.

@@ -11,7 +11,7 @@ on_each_postgres!(patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover)
 
 /// Each entry has the role that identifies a cloud, a part of its fix for `wal_level`, and a part of its fix for
 /// `max_slot_wal_keep_size`. The advised size is 100 GB, which most clouds take as 102400 MB.
-const CLOUDS: [(&str, &str, &str); 5] = [
+const CLOUDS: [(&str, &str, &str); 7] = [
     (
         "rds_superuser",
         "set `rds.logical_replication` to `1` in the DB parameter group",
@@ -27,6 +27,16 @@ const CLOUDS: [(&str, &str, &str); 5] = [
         "--name wal_level --value logical`",
         "--name max_slot_wal_keep_size --value 102400`",
     ),
+    (
+        "alloydbsuperuser",
+        "--region=REGION --database-flags=alloydb.logical_decoding=on`",
+        "--region=REGION --database-flags=max_slot_wal_keep_size=102400`",
+    ),
+    (
+        "pscale_superuser",
+        "set `wal_level` to `logical` under Clusters > Parameters",
+        "set `max_slot_wal_keep_size` to `100GB` under Clusters > Parameters",
+    ),
     ("neon_superuser", "enable Logical Replication", "ask Neon support"),
     ("supabase_admin", "--config wal_level=logical`", "--config max_slot_wal_keep_size=100GB`"),
 ];
@@ -38,6 +48,7 @@ async fn each_cloud_has_its_own_way_to_change_a_setting() {
     let server_settings = [
         ("rds.logical_replication", "0"),
         ("cloudsql.logical_decoding", "off"),
+        ("alloydb.logical_decoding", "off"),
         ("azure.extensions", ""),
         ("neon.timeline_id", "1"),
         ("wal_level", "replica"),
@@ -98,6 +109,13 @@ async fn each_cloud_has_its_own_way_to_change_a_setting() {
             _ => format!("`ALTER ROLE \"{name}\" REPLICATION`"),
         };
         assert_eq!(fix, grant, "{role}");
+
+        let drops_slots = ["azure_pg_admin", "neon_superuser"].contains(&role);
+        let mentions_drop = report
+            .findings("ok")
+            .iter()
+            .any(|line| line.contains("even with `on_slot_lost: recover`"));
+        assert_eq!(mentions_drop, drops_slots, "{role}: {report:?}");
         sql.run(&format!("DROP ROLE {role}")).await;
     }
 }
@@ -137,4 +155,10 @@ async fn patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover(server: S
     let patch: serde_json::Value = serde_json::from_str(patch).unwrap();
     let high_availability = &patch["spec"]["replicationSlots"]["highAvailability"];
     assert_eq!(high_availability["synchronizeLogicalDecoding"], true);
+
+    // PlanetScale has its own fix too, even if Patroni runs the server.
+    admin.run("DROP ROLE streaming_replica; CREATE ROLE pscale_superuser").await;
+    let fix = wait_for_warning(&healthy.settings, &[&slot, "PlanetScale"]).await;
+    let add_slot = format!("add `{}` to Logical slot name", healthy.database.name());
+    assert!(fix.contains(&add_slot), "{fix}");
 }
