@@ -62,6 +62,10 @@ SELECT current_setting('cluster_name'),
              JOIN pg_roles ON pg_roles.rolname = mark.role
              WHERE current_setting(mark.setting, true) IS NOT NULL)";
 
+/// Settings that a fix may change, but that `supabase postgres-config` does not offer.
+const SETTINGS_MISSING_FROM_SUPABASE_CLI: [&str; 3] =
+    ["idle_replication_slot_timeout", "synchronized_standby_slots", "synchronous_standby_names"];
+
 /// A server that a platform manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagedServer {
@@ -145,6 +149,9 @@ impl ManagedServer {
                 "set `{name}` to `{value}` under Clusters > Parameters in the PlanetScale \
                  dashboard, or ask its support if that is not listed"
             ),
+            HostingPlatform::Supabase if SETTINGS_MISSING_FROM_SUPABASE_CLI.contains(&name) => {
+                format!("ask Supabase support to set `{name}` to `{value}`")
+            }
             HostingPlatform::Supabase => command(
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],

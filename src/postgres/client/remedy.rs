@@ -117,6 +117,14 @@ mod tests {
     }
 
     #[test]
+    fn a_setting_that_the_supabase_cli_lacks_is_left_to_support() {
+        let no_note = "";
+        let remedy = Remedy::set("idle_replication_slot_timeout", "0", no_note);
+        let fix = remedy.render(Some(&managed(HostingPlatform::Supabase)));
+        assert!(fix.starts_with("ask Supabase support"), "{fix}");
+    }
+
+    #[test]
     fn rds_grants_replication_to_a_role_of_any_name() {
         let remedy = Remedy::GrantReplication("my relay".to_owned());
         let fix_on = |platform| remedy.render(Some(&managed(platform)));

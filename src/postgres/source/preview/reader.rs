@@ -41,11 +41,11 @@ const MAX_PAGE_BYTES: usize = 4 << 20;
 /// Reads the three fields of [`Transactions`], in order.
 ///
 /// The first column must change whenever a transaction ends. A standby server's snapshot does not list the running transactions, and so
-/// may stay the same, which is why the replay position is appended.
+/// may stay the same, which is why the replay position is appended. A primary skips that call, because Aurora restricts WAL functions.
 ///
 /// `age` counts from a transaction ID to the next unassigned one, so `xmax + age(xmax)` is that next ID.
 const TRANSACTIONS_SQL: &str = "\
-SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
+SELECT concat(snapshot, ' ', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() END),
        pg_snapshot_xmin(snapshot)::text::bigint,
        pg_snapshot_xmax(snapshot)::text::bigint + age(pg_snapshot_xmax(snapshot)::xid)
 FROM pg_current_snapshot() AS snapshot";
