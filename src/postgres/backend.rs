@@ -50,7 +50,7 @@ use crate::postgres::preflight::{Preflight, PreflightPurpose, check_reload, pref
 use crate::postgres::replication::publication;
 use crate::postgres::source::preview::Preview;
 use crate::postgres::store;
-use crate::postgres::store::budget;
+use crate::postgres::store::budget::{self, StallTimer};
 use crate::postgres::store::deployment::TrialPosition;
 use crate::postgres::store::state::SessionAction;
 use crate::postgres::store::{
@@ -77,6 +77,8 @@ pub struct Postgres {
     setback: Option<FailedSession>,
     /// What this instance has observed of the slot's holder while waiting for it.
     standby: Standby,
+    /// Measures for how long the slot has not moved while this instance waits for its broker.
+    stall_timer: StallTimer,
     /// Identifies the events that were read from the tables, and that the slot may stream again.
     overlap: Overlap,
     /// Decides whether a session writes receipts, and keeps those that a failed session has not stored (`unrecorded`).
@@ -115,14 +117,14 @@ impl Backend for Postgres {
         check_reload(&config.for_postgres(&self.source), &self.settings).await
     }
 
-    /// Returns whether the slot retains more WAL than the WAL budget allows.
+    /// Returns whether the slot retains more WAL, or older WAL, than the WAL budget allows.
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
         // Only a permanent slot retains WAL.
         if self.cursor_name().is_none() {
             return Ok(false);
         }
         let session = client::connect(&self.settings, "pgoutbox check").await?;
-        budget::is_exceeded(&session, &config.for_postgres(&self.source)).await
+        budget::is_exceeded(&session, &config.for_postgres(&self.source), &self.stall_timer).await
     }
 
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
@@ -236,6 +238,7 @@ impl Postgres {
             failed_session: None,
             setback: None,
             standby: Standby::default(),
+            stall_timer: StallTimer::default(),
             overlap: Overlap::default(),
             receipts: SessionReceipts::default(),
         })

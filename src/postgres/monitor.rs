@@ -18,6 +18,7 @@
 //! | `age` | Estimates how old a WAL position is, which gives the lag in seconds |
 //! | `forecast` | Extrapolates when the retained WAL will have used up a given space |
 //! | `exhaustion` | Makes the forecasts for the slot, the WAL volume and parking |
+//! | `idle` | Keeps a slot without a reader from `idle_replication_slot_timeout` |
 //! | `archiver` | Determines how far the WAL is archived |
 //! | `spill` | Measures the files to which logical decoding spills large transactions |
 //! | `backfill` | Computes the progress and remaining time of a backfill |
@@ -26,6 +27,7 @@ mod backfill;
 mod columns;
 mod report;
 mod archiver;
+mod idle;
 mod look;
 mod spill;
 mod age;
@@ -43,6 +45,7 @@ use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
 pub use columns::ColumnReport;
+pub use idle::disable_idle_timeout;
 pub use report::{HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Walsender};
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
@@ -287,8 +290,10 @@ impl Monitor {
                 continue;
             }
             let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
+            let max_delay = idle::max_sample_delay(&self.reports.borrow());
             tokio::select! {
                 _ = ticks.tick() => {}
+                () = sleep(max_delay.unwrap_or_default()), if max_delay.is_some() => ticks.reset(),
                 () = until_state_changes(&mut relay, state) => ticks.reset(),
                 () = sleep_until(renew_at) => ticks.reset(),
             }
@@ -339,6 +344,11 @@ impl Monitor {
             inbox_duplicates: inbox_duplicates(session).await?,
             ..SlotReport::default()
         });
+
+        let is_delivering = target.relay.borrow().state == State::Streaming;
+        if !is_delivering && let Some(slot) = &config.source.slot {
+            Box::pin(idle::keep_undrained_slot(session, slot)).await?;
+        }
         Ok(())
     }
 
@@ -400,6 +410,7 @@ impl Monitor {
             disk.free = Some(free_bytes(path.clone()).await);
         }
         let mut report = self.watcher.report(now, sample, &disk, &relay);
+        Box::pin(idle::keep_slot(session, &mut report)).await?;
 
         // A failed query on the tables does not fail the report, because the slot's metrics matter most at such times.
         match tables {

@@ -81,6 +81,9 @@ pub struct RetainedLog {
     pub end: Position,
     /// How many bytes may be retained before the relay parks waiting events to free the log.
     pub budget: u64,
+    /// After an outage of this length, the relay parks waiting events even within the budget. It is set if the server limits the
+    /// age of the retained log.
+    pub max_outage: Option<Duration>,
 }
 
 /// The control handle of an open stream. Drop the receiver of the batch channel before calling `finish` or `abort`.

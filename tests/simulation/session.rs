@@ -501,10 +501,11 @@ impl<'a, 'h> Session<'a, 'h> {
             // The tick tells the core whether a table read has reached its end, or else how far the WAL has grown.
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
-            let log = wal
-                .table_read
-                .is_none()
-                .then(|| RetainedLog { end: wal.end(), budget: WAL_BUDGET });
+            let log = wal.table_read.is_none().then(|| RetainedLog {
+                end: wal.end(),
+                budget: WAL_BUDGET,
+                max_outage: None,
+            });
             self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
 
             // In both states the WAL budget is exceeded. `Capped` means that parking has reached the limit on the WAL that it may write.

@@ -13,6 +13,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Statement, ToStatement};
 
 use super::archiver::Archiver;
+use super::idle::IDLE_TIMEOUT_SQL;
 use super::report::SlotReport;
 use crate::postgres::client::{self, Limits, ManagedServer, SqlSession};
 use crate::postgres::replication::walsender::IS_BUSY_SQL;
@@ -37,7 +38,7 @@ const SAMPLE_TIMEOUTS: Limits =
 /// - `sees_others` says whether the role may see the activity of other roles.
 /// - `holding` lists the five oldest open transactions, which hold the slot back. It omits transactions that are younger than a
 ///   second, and those without an xid, because they have written nothing and so retain no WAL.
-/// - [`SlotSampler::prepare`] fills in the placeholders `$inbox_duplicates$` and `$is_busy$` (the walsender is decoding).
+/// - [`SlotSampler::prepare`] fills in the placeholders `$idle_timeout$`, `$inbox_duplicates$` and `$is_busy$` (the walsender is decoding).
 const SAMPLE_SQL: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')
@@ -86,6 +87,7 @@ SELECT json_build_object(
     'version', current_setting('server_version_num')::integer,
     'max_slot_wal_keep_size',
         nullif(pg_size_bytes(current_setting('max_slot_wal_keep_size')), -1),
+    'idle_timeout_seconds', $idle_timeout$,
     'standby_names', current_setting('synchronous_standby_names'),
     'lists_spill', has_function_privilege('pg_ls_replslotdir(text)', 'EXECUTE'),
     'sees_others', pg_has_role('pg_read_all_stats', 'USAGE'),
@@ -220,6 +222,7 @@ impl SlotSampler {
         session.set_limits(ERROR_CONTEXT, SAMPLE_TIMEOUTS).await?;
         let sql = SAMPLE_SQL
             .replace("$inbox_duplicates$", INBOX_DUPLICATES_SQL)
+            .replace("$idle_timeout$", IDLE_TIMEOUT_SQL)
             .replace("$is_busy$", IS_BUSY_SQL);
         let statement = session.prepare(ERROR_CONTEXT, &sql).await?;
         let managed = ManagedServer::detect(session).await?;

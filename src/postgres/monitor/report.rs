@@ -36,6 +36,9 @@ pub struct SlotReport {
     pub wal_bytes_per_second: Option<f64>,
     /// The server setting in bytes, or `None` if slots may retain unlimited WAL.
     pub max_slot_wal_keep_size: Option<u64>,
+    /// `idle_replication_slot_timeout`, or `None` if the server does not invalidate idle slots.
+    #[serde(skip_serializing)]
+    pub idle_timeout_seconds: Option<f64>,
     /// The relay's slot. `None` if it does not exist, or the relay has none yet.
     pub slot: Option<SlotStatistics>,
     /// The server's other replication slots, if `monitor.all_slots` asks for them.
@@ -94,9 +97,12 @@ pub struct SlotReport {
     /// database has no inbox.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inbox_duplicates: Option<u64>,
-    /// The forecast time until `safe_wal_size` is used up, and the slot may be lost. `None` if that size is unknown or
-    /// is not shrinking.
+    /// The forecast time until the slot may be lost, because `safe_wal_size` is used up or the idle timeout expires. `None` if
+    /// the slot approaches neither limit.
     pub seconds_to_exhaustion: Option<f64>,
+    /// Why the relay cannot keep its slot from the idle timeout, if that is the limit that `seconds_to_exhaustion` forecasts.
+    #[serde(skip)]
+    pub idle_timeout_cause: Option<String>,
     /// The free space on the WAL's volume. It requires `monitor.wal_volume_size` or `monitor.wal_volume_path`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,

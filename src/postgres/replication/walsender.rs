@@ -27,6 +27,8 @@ pub struct WalsenderProbe {
     pub wal_end: Lsn,
     /// `max_slot_wal_keep_size` in bytes, or `None` if it is unlimited.
     pub slot_limit: Option<u64>,
+    /// By how many snapshot files a slot may lag before Neon drops it. `None` on other servers, or if it is unlimited.
+    pub max_snapshot_files: Option<u32>,
 }
 
 impl WalsenderProbe {
@@ -44,7 +46,8 @@ impl WalsenderProbe {
         });
         let sql = format!(
             "SELECT current_setting('synchronous_standby_names'), {}, (pg_current_wal_lsn() - '0/0')::bigint,
-                    pg_size_bytes(current_setting('max_slot_wal_keep_size'))",
+                    pg_size_bytes(current_setting('max_slot_wal_keep_size')),
+                    current_setting('neon.logical_replication_max_snap_files', true)",
             is_busy.as_deref().unwrap_or("false")
         );
         let row = session.query_one("checking the walsender", &sql, &[]).await?;
@@ -54,6 +57,7 @@ impl WalsenderProbe {
             wal_end: Lsn::new(row.get::<_, i64>(2).cast_unsigned()),
             // The value -1, which means unlimited, fails the conversion and becomes `None`.
             slot_limit: row.get::<_, i64>(3).try_into().ok(),
+            max_snapshot_files: row.get::<_, Option<&str>>(4).and_then(|text| text.parse().ok()),
         })
     }
 }

@@ -1,18 +1,30 @@
 //! Computes a slot's *WAL budget* from the setting `wal_budget`, for the WAL source and the monitor.
 //!
-//! The budget is the lag in bytes beyond which the relay parks waiting events, so that PostgreSQL can free the WAL.
+//! The budget is the lag in bytes beyond which the relay parks waiting events, so that PostgreSQL can free the WAL. Neon also drops
+//! a slot that has not advanced for too long, so there the budget limits the length of an outage as well.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::walsender::WalsenderProbe;
 use crate::postgres::store::{RelayView, StoredState};
 use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
 use crate::relay::source::RetainedLog;
 
 /// The budget under `WalBudget::Auto`, unless a limit calls for less.
 const DEFAULT_BYTES: u64 = 1 << 30;
 /// The automatic budget is at most a quarter of `max_slot_wal_keep_size`, and of the WAL volume's size.
 const LIMIT_DIVISOR: u64 = 4;
+/// How often logical decoding writes a snapshot file on a busy server.
+const SNAPSHOT_FILE_INTERVAL: Duration = Duration::from_secs(15);
+/// An outage may use an eighth of Neon's limit on snapshot files, which is about 5 hours by default. The rest is a margin, because a relay
+/// that starts without its broker waits twice, to open the slot and to park, and because a restart begins the wait again.
+const SNAPSHOT_LIMIT_DIVISOR: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SlotBudget {
@@ -52,14 +64,37 @@ impl SlotBudget {
     /// Returns the end of the WAL and the budget, from which the core can tell whether its lag is excessive. Returns `None` if the budget
     /// is disabled. `probe` is a query result with the server's current end of the WAL and its `max_slot_wal_keep_size`.
     pub(in crate::postgres) fn retained_wal(self, probe: WalsenderProbe) -> Option<RetainedLog> {
-        Some(RetainedLog { end: probe.wal_end.into(), budget: self.bytes(probe.slot_limit)? })
+        let budget = self.bytes(probe.slot_limit)?;
+        let max_outage = probe
+            .max_snapshot_files
+            .map(|files| SNAPSHOT_FILE_INTERVAL * files / SNAPSHOT_LIMIT_DIVISOR);
+        Some(RetainedLog { end: probe.wal_end.into(), budget, max_outage })
     }
 }
 
-/// Whether no client is reading the slot, and its confirmed position lags behind the WAL by more than the budget.
+/// Measures for how long a slot has stayed at one confirmed position.
+#[derive(Debug, Default)]
+pub struct StallTimer {
+    /// The last observed position, and when it was first observed.
+    first_seen: Mutex<Option<(Lsn, Instant)>>,
+}
+
+impl StallTimer {
+    /// Records that the slot is at `confirmed`, and returns for how long it has been there.
+    fn observe(&self, confirmed: Lsn) -> Duration {
+        let mut first_seen = self.first_seen.lock();
+        first_seen.take_if(|(position, _)| *position != confirmed);
+        let (_, since) = first_seen.get_or_insert_with(|| (confirmed, Instant::now()));
+        since.elapsed()
+    }
+}
+
+/// Whether no client is reading the slot, and its confirmed position lags behind the WAL by more than the budget, or has not moved
+/// for longer than an outage may last.
 pub async fn is_exceeded(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
+    stall_timer: &StallTimer,
 ) -> Result<bool, Failure> {
     let view = RelayView::read(session, &config.source).await?;
     let slot =
@@ -71,9 +106,11 @@ pub async fn is_exceeded(
     let no_application_name = "";
     let no_walsender_pid = None;
     let probe = WalsenderProbe::read(session, no_application_name, no_walsender_pid).await?;
-    Ok(budget
-        .retained_wal(probe)
-        .is_some_and(|wal| wal.end.distance_from(confirmed.into()) > wal.budget))
+    let Some(wal) = budget.retained_wal(probe) else { return Ok(false) };
+
+    let stalled_for = stall_timer.observe(confirmed);
+    let is_overdue = wal.max_outage.is_some_and(|limit| stalled_for >= limit);
+    Ok(is_overdue || wal.end.distance_from(confirmed.into()) > wal.budget)
 }
 
 #[cfg(test)]

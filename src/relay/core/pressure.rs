@@ -4,6 +4,8 @@
 //! and the slot's lag exceeds `wal_budget`. Parking writes to the same database, so the bytes that it adds, its *cost*, have
 //! a *cap*: a tenth of the WAL that parking would release. The *allowance* is the unused part of that cap.
 //!
+//! If the server limits the age of its log, a long outage starts the pressure too, whatever the lag.
+//!
 //! ```text
 //! idle ── the oldest event's destination fails ─▶ waiting ── lag exceeds the budget ─▶ under pressure
 //!   ▲                                                │                                      │
@@ -49,8 +51,8 @@ pub(super) struct WalPressure {
     pub(super) allowance: u64,
     /// All events in memory can be parked now, because the allowance covers them and the store is not full.
     pub(super) fits_cap: bool,
-    /// The end of the log when [`Self::try_abandon_lookahead`] last returned true.
-    lookahead_abandoned_at: Option<Position>,
+    /// The end of the log, and the time, when [`Self::try_abandon_lookahead`] last returned true.
+    lookahead_abandoned_at: Option<(Position, Instant)>,
 }
 
 #[derive(Debug)]
@@ -155,12 +157,21 @@ impl WalPressure {
         let outage_duration = known_outage.max(now - *since);
         // Tests can shorten the wait with `max_wait`. The sabotage below keeps the pressure from ever beginning.
         let has_waited = outage_duration >= MIN_OUTAGE_DURATION.min(sabotage::max_wait());
-        if lag > log.budget && has_waited && !sabotage::active(Fault::IgnoreWalBudget) {
+        let is_overdue = log.max_outage.is_some_and(|limit| outage_duration >= limit);
+        if (lag > log.budget || is_overdue)
+            && has_waited
+            && !sabotage::active(Fault::IgnoreWalBudget)
+        {
+            let reason = if lag > log.budget {
+                "the slot lag exceeds `wal_budget`"
+            } else {
+                "the server drops a slot that does not advance"
+            };
             warn!(
                 lag,
                 budget = log.budget,
                 destination = event.destination,
-                "WAL pressure: the slot lag exceeds `wal_budget`"
+                "WAL pressure: {reason}"
             );
             self.period = Some(PressurePeriod {
                 event,
@@ -178,8 +189,11 @@ impl WalPressure {
 
     /// Recomputes the allowance and the status. `demand` is `None` if there is no outage.
     pub(super) fn update(&mut self, log: RetainedLog, demand: Option<ParkingDemand>) {
-        let status =
-            self.status.insert(BudgetStatus { bytes: log.budget, ..BudgetStatus::default() });
+        let status = self.status.insert(BudgetStatus {
+            bytes: log.budget,
+            max_outage_seconds: log.max_outage.map(|limit| limit.as_secs()),
+            ..BudgetStatus::default()
+        });
         self.allowance = 0;
         self.fits_cap = false;
         let Some(ParkingDemand { confirmed, unsettled, read_to, room, obstacle }) = demand else {
@@ -239,12 +253,16 @@ impl WalPressure {
     ///
     /// The lookahead discards what it reads, so its session can no longer confirm anything or release WAL. A new session can,
     /// by parking the events. But it makes the server decode the retained WAL again, so the log must grow by `log.budget`
-    /// bytes between two such restarts.
+    /// bytes between two such restarts, or `log.max_outage` must pass.
     pub(super) fn try_abandon_lookahead(&mut self, log: RetainedLog) -> bool {
+        let Some(now) = self.observed_at else { return false };
         let is_due = self.fits_cap
-            && self.lookahead_abandoned_at.is_none_or(|at| log.end.distance_from(at) >= log.budget);
+            && self.lookahead_abandoned_at.is_none_or(|(end, at)| {
+                log.end.distance_from(end) >= log.budget
+                    || log.max_outage.is_some_and(|limit| now - at >= limit)
+            });
         if is_due {
-            self.lookahead_abandoned_at = Some(log.end);
+            self.lookahead_abandoned_at = Some((log.end, now));
         }
         is_due
     }

@@ -6,6 +6,7 @@
 mod metrics;
 mod warnings;
 mod forecast;
+mod idle_timeout;
 mod unavailable_server;
 
 use std::time::Duration;

@@ -100,6 +100,28 @@ async fn a_relay_that_started_without_its_broker_becomes_ready_without_an_event(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_outage_on_neon_parks_events_within_the_budget() {
+    let mut fixture =
+        create_fixture(OutageSink::proxied_kafka().await, json!({"wal_budget": "1GiB"})).await;
+    // Imitate Neon's setting. A limit of one snapshot file allows an outage of about 2 s.
+    let name = fixture.database.name();
+    let set_limit =
+        format!("ALTER DATABASE {name} SET neon.logical_replication_max_snap_files = 1");
+    fixture.database.sql().run(&set_limit).await;
+    fixture.sink.stop().await;
+    fixture.write(20, 3, 2 * MIB).await;
+
+    let mut relay = Relay::start(&fixture.settings);
+    let status = wait_budget_state(&mut relay, "parking").await;
+    assert_eq!(status["wal_budget"]["max_outage_seconds"], 1);
+    wait_all_confirmed(&fixture).await;
+    assert_eq!(fixture.parked_count().await, 20);
+
+    fixture.sink.start().await;
+    fixture.verify().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn capped_parking_resumes_after_unrelated_wal_is_written() {
     let source = json!({"wal_budget": "1MiB", "window": {"events": 400}});
     let mut fixture = create_fixture(OutageSink::webhook().await, source).await;

@@ -7,13 +7,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::primitives::unit::show_bytes;
+use crate::primitives::unit::{show_bytes, show_seconds};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct BudgetStatus {
     /// The budget, in bytes of lag.
     pub bytes: u64,
+    /// The length of an outage after which events are parked whatever the lag, if the server limits the age of a slot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_outage_seconds: Option<u64>,
     pub state: BudgetState,
     /// An estimate of how many more bytes of WAL the database can write before parking its events fills the parking table.
     /// It assumes that events keep their current fraction of the WAL: at 10%, room for 1 GB of events lasts for 10 GB of WAL.
@@ -52,11 +55,15 @@ impl BudgetState {
 impl fmt::Display for BudgetStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let budget = show_bytes(self.bytes as f64);
+        let time_limit = match self.max_outage_seconds {
+            Some(seconds) => format!(" or {}", show_seconds(seconds as f64)),
+            None => String::new(),
+        };
         let effect = match self.state {
             BudgetState::Idle | BudgetState::Waiting => {
                 return write!(
                     f,
-                    "waiting events are parked once the lag exceeds {budget} (`wal_budget`)"
+                    "waiting events are parked once the lag exceeds {budget} (`wal_budget`){time_limit}"
                 );
             }
             BudgetState::Parking => "so waiting events are parked to release the slot",
@@ -64,6 +71,6 @@ impl fmt::Display for BudgetStatus {
             BudgetState::StoreUnavailable => "but `pgoutbox.parked` is full or unwritable",
             BudgetState::Halted => "but an event with `refused: halt` holds the slot",
         };
-        write!(f, "the lag exceeded {budget} (`wal_budget`), {effect}")
+        write!(f, "the lag exceeded {budget} (`wal_budget`){time_limit}, {effect}")
     }
 }

@@ -21,7 +21,7 @@
 use super::relation::{LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::config::WAL_STATUSES;
-use crate::postgres::monitor::{SlotReport, SlotStatistics};
+use crate::postgres::monitor::{SlotReport, SlotStatistics, disable_idle_timeout};
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
@@ -116,7 +116,8 @@ pub(super) const SLOT_SAFE_WAL_BYTES: MetricDefinition = MetricDefinition {
     relation: Relation::SLOT_LOSS,
 };
 
-/// Forecasts when `safe_wal_size` reaches zero. If the slot is already missing or lost, infinity resolves the alert.
+/// Forecasts when `safe_wal_size` reaches zero or the idle timeout expires. If the slot is already missing or lost,
+/// infinity resolves the alert.
 pub(super) const SLOT_SECONDS_TO_EXHAUSTION: MetricDefinition = MetricDefinition {
     value: |readings| readings.sample()?.seconds_to_exhaustion,
     value_for_rules: |readings, value| {
@@ -127,6 +128,13 @@ pub(super) const SLOT_SECONDS_TO_EXHAUSTION: MetricDefinition = MetricDefinition
     },
     symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
+        if let Some(cause) = &readings.monitor.idle_timeout_cause {
+            let headline = format!(
+                "{slot} may be lost in {formatted_value}, when `idle_replication_slot_timeout` expires"
+            );
+            let fix = disable_idle_timeout().render(readings.monitor.managed.as_ref());
+            return Some(Explanation::new(headline).with_details([cause.clone()]).with_fix(fix));
+        }
         let headline =
             format!("{slot} may be lost in {formatted_value}, when `safe_wal_size` reaches zero");
         Some(explain_retained_wal(readings, headline, Some(retain_more_wal())))
