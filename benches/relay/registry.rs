@@ -52,6 +52,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
 async fn startup_cpu_seconds(bench: &Bench, settings: &Settings) -> f64 {
     let slot = copy_slot(bench, TABLE).await;
     let settings = settings.clone().with("source.postgres.slot", slot.as_str());
+    Relay::init(&settings, &bench.database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
     let seconds = CpuUsage::of(relay.pid()).cpu_seconds;
     relay.terminate().await;
