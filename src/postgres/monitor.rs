@@ -20,6 +20,7 @@
 //! | `exhaustion` | Makes the forecasts for the slot, the WAL volume and parking |
 //! | `idle` | Keeps a slot without a reader from `idle_replication_slot_timeout` |
 //! | `archiver` | Determines how far the WAL is archived |
+//! | `listing` | Lists `pg_wal`, on servers that allow it |
 //! | `spill` | Measures the files to which logical decoding spills large transactions |
 //! | `backfill` | Computes the progress and remaining time of a backfill |
 
@@ -29,6 +30,7 @@ mod report;
 mod archiver;
 mod idle;
 mod look;
+mod listing;
 mod spill;
 mod age;
 mod forecast;
@@ -60,7 +62,8 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::report::lag::LagReport;
-use look::{SlotSampler, free_bytes, inbox_duplicates, wal_files};
+use listing::WalLister;
+use look::{SlotSampler, free_bytes, inbox_duplicates};
 use spill::SpillFiles;
 use tables::TableMonitor;
 use watcher::{DiskSample, Watcher};
@@ -158,6 +161,7 @@ struct Monitor {
     tables: TableMonitor,
     /// Measures the files to which logical decoding spills large transactions.
     spill: SpillFiles,
+    wal_lister: WalLister,
     /// The origin of the times that are passed to the watcher.
     began: Instant,
     standbys_checked_at: Option<Instant>,
@@ -174,6 +178,7 @@ impl Monitor {
             watcher: Watcher::new(target.config.monitor.clone(), target.settings.user.clone()),
             tables: TableMonitor::default(),
             spill: SpillFiles::default(),
+            wal_lister: WalLister::default(),
             began: Instant::now(),
             standbys_checked_at: None,
             synchronous_log_limit: LogLimit::new(DANGER_LOG_INTERVAL),
@@ -399,17 +404,24 @@ impl Monitor {
             sample.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
 
-        // `record_sample` returns a WAL position if the watcher needs a listing of `pg_wal`. `wal_files` then measures that directory's
+        // `record_sample` returns a WAL position if the watcher needs a listing of `pg_wal`. The lister then measures that directory's
         // size, and the age of the segment with that position, from which the watcher learns how old the unconfirmed WAL is.
         let now = self.began.elapsed();
         let mut disk = DiskSample::default();
+        let mut listing_failure = None;
         if let Some(position) = self.watcher.record_sample(now, &sample) {
-            disk.files = Some(wal_files(session, position).await?);
+            match self.wal_lister.list(session, position).await {
+                Ok(files) => disk.files = Some(files),
+                Err(message) => listing_failure = Some(message),
+            }
         }
         if let Some(WalVolume::Path(path)) = &target.config.monitor.wal_volume {
             disk.free = Some(free_bytes(path.clone()).await);
         }
         let mut report = self.watcher.report(now, sample, &disk, &relay);
+        if let Some(message) = listing_failure {
+            report.missing.push(format!("the size and age of WAL files: {message}"));
+        }
         Box::pin(idle::keep_slot(session, &mut report)).await?;
 
         // A failed query on the tables does not fail the report, because the slot's metrics matter most at such times.

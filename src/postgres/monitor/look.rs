@@ -89,7 +89,8 @@ SELECT json_build_object(
         nullif(pg_size_bytes(current_setting('max_slot_wal_keep_size')), -1),
     'idle_timeout_seconds', $idle_timeout$,
     'standby_names', current_setting('synchronous_standby_names'),
-    'lists_spill', has_function_privilege('pg_ls_replslotdir(text)', 'EXECUTE'),
+    'lists_spill', has_function_privilege(to_regprocedure('pg_ls_replslotdir(text)')::oid, 'EXECUTE') IS TRUE,
+    'has_pg_monitor', pg_has_role('pg_monitor', 'USAGE'),
     'sees_others', pg_has_role('pg_read_all_stats', 'USAGE'),
     'lists_wal',
         has_function_privilege('pg_ls_waldir()', 'EXECUTE') AND NOT pg_is_in_recovery(),
@@ -181,6 +182,9 @@ pub(super) struct ServerSample {
     /// Whether the role may list the slot's spill files (`pg_monitor`).
     #[serde(default)]
     pub(super) lists_spill: bool,
+    /// Whether the role has `pg_monitor`. A managed service may deny the listings even so.
+    #[serde(default)]
+    pub(super) has_pg_monitor: bool,
     /// `synchronous_standby_names`.
     #[serde(default)]
     pub(super) standby_names: String,

@@ -233,7 +233,12 @@ impl Watcher {
             ));
         }
         if !sample.lists_wal {
-            lines.push(format!("the size and age of WAL files (`pg_ls_waldir`): `{grant}`"));
+            let advice = if sample.has_pg_monitor {
+                "this server does not provide them".to_owned()
+            } else {
+                format!("`{grant}`")
+            };
+            lines.push(format!("the size and age of WAL files (`pg_ls_waldir`): {advice}"));
         }
         // The version is `server_version_num`, in which 170000 is PostgreSQL 17.
         if sample.version < 170_000 {

@@ -162,3 +162,40 @@ async fn patroni_and_cloudnativepg_get_their_own_fix_for_slot_failover(server: S
     let add_slot = format!("add `{}` to Logical slot name", healthy.database.name());
     assert!(fix.contains(&add_slot), "{fix}");
 }
+
+/// Makes `pg_ls_waldir` and `pg_stat_wal` fail as they do on Aurora.
+const REJECT_WAL_STATISTICS_SQL: &str = "
+SET allow_system_table_mods = on;
+ALTER FUNCTION pg_catalog.pg_ls_waldir RENAME TO original_ls_waldir;
+CREATE FUNCTION pg_catalog.pg_ls_waldir() RETURNS TABLE (name text, size bigint, modification timestamptz)
+    LANGUAGE plpgsql AS 'BEGIN RAISE feature_not_supported; END';
+ALTER VIEW pg_catalog.pg_stat_wal RENAME TO original_stat_wal;
+CREATE VIEW pg_catalog.pg_stat_wal AS SELECT size AS wal_bytes, modification AS stats_reset FROM pg_ls_waldir();
+GRANT SELECT ON pg_catalog.pg_stat_wal TO public";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_rejects_wal_statistics_is_still_checked_and_monitored() {
+    let healthy = HealthySetup::new(Server::Oldest).await;
+    healthy.database.sql().run(REJECT_WAL_STATISTICS_SQL).await;
+    wait_for_clean_check(&healthy.settings).await;
+
+    // With the volume's size, every sample asks for a listing of `pg_wal`.
+    let monitor = json!({"interval": "200ms", "wal_volume_size": "100GiB"});
+    let settings = healthy.settings.clone().with("monitor", monitor);
+    let relay = Relay::streaming(&settings).await;
+    wait_for_report_without_wal_files(&relay, "listing WAL files").await;
+
+    // If the server denies the function to a role that has `pg_monitor`, granting that again would not help.
+    healthy.database.sql().run("REVOKE ALL ON FUNCTION pg_ls_waldir() FROM public").await;
+    wait_for_report_without_wal_files(&relay, "this server does not provide them").await;
+}
+
+/// Waits until the monitor reports the slot, and gives `reason` for a missing value.
+async fn wait_for_report_without_wal_files(relay: &Relay, reason: &str) {
+    wait_until(reason, async || {
+        let report = relay.status().await?["monitor"].take();
+        let has_reason = report["missing"].to_string().contains(reason);
+        (has_reason && report["slot"]["active"] == true).then_some(())
+    })
+    .await;
+}
