@@ -166,8 +166,6 @@ impl RabbitMqSink {
         let settings = PublishSettings {
             max_in_flight: MAX_MESSAGES_IN_FLIGHT,
             confirm_timeout: config.confirm_timeout,
-            // If a key can have several messages in flight, the state machine must keep them from overtaking each other.
-            is_pipelined: config.max_unsettled_per_key > 1,
         };
 
         let destinations = Destinations::new(name, config.create.clone());
@@ -213,7 +211,7 @@ impl SinkClient for RabbitMqSink {
 
     /// Accepts one event without waiting, or returns false if there is no room. An event that can never be a valid AMQP message
     /// is accepted, and immediately reported as rejected.
-    fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
+    fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // `admit` returns the broker's size limits if the event may be sent, and `None` if too many messages are in flight.
         // When a channel closes, a report tells the relay to send the unconfirmed events again. This event could overtake them, so `admit`
         // also returns `None` until `reports_taken` shows that the relay has read that report.
@@ -223,7 +221,7 @@ impl SinkClient for RabbitMqSink {
             return false;
         };
 
-        match AmqpMessage::new(id, event, &limits) {
+        match AmqpMessage::new(id, lane, event, &limits) {
             Ok(message) => {
                 self.pending_batch.push(message);
                 if self.pending_batch.len() >= MAX_BATCH_MESSAGES {

@@ -159,11 +159,6 @@ impl Destinations {
         self.nacks.clear();
     }
 
-    /// Whether any message is suspected of having closed the channel.
-    pub(super) fn has_suspects(&self) -> bool {
-        !self.suspects.is_empty()
-    }
-
     /// Puts a message's destination in doubt, because the message was unconfirmed when a confirm on its channel timed out.
     pub(super) fn on_confirm_timeout(&mut self, envelope: &Envelope) {
         let name = destination_name(envelope);
@@ -281,6 +276,7 @@ mod tests {
     use super::*;
     use crate::config::{Config, SinkConfig};
     use crate::primitives::failure::Failure;
+    use crate::sink::Lane;
 
     // These are the values of `may_probe`.
     const MAY_PROBE: bool = true;
@@ -421,8 +417,12 @@ mod tests {
     async fn a_closed_channel_leads_to_probes_of_the_unconfirmed_messages_or_their_exchanges() {
         let mut destinations = Destinations::default();
         let now = Instant::now();
-        let sent =
-            |id| Unconfirmed { id: DeliveryId(id), envelope: envelope_to("k"), published_at: now };
+        let sent = |id| Unconfirmed {
+            id: DeliveryId(id),
+            lane: Lane(id),
+            envelope: envelope_to("k"),
+            published_at: now,
+        };
         let decision = |destinations: &Destinations, id| {
             destinations.decide(DeliveryId(id), &envelope_to("k"), MAY_PROBE, now)
         };
@@ -444,9 +444,9 @@ mod tests {
         // Message 2 is never retried, so it stays a suspect until the timeout.
         assert!(matches!(decision(&destinations, 2), PublishDecision::Probe(0)));
         destinations.expire_suspects(now + SUSPECT_TIMEOUT / 2);
-        assert!(destinations.has_suspects());
+        assert!(!destinations.suspects.is_empty());
         destinations.expire_suspects(now + SUSPECT_TIMEOUT);
-        assert!(!destinations.has_suspects(), "it has been parked");
+        assert!(destinations.suspects.is_empty(), "it has been parked");
 
         // The reply code blames an exchange, so any message to it becomes a probe.
         let is_about_message = false;

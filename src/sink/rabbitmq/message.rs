@@ -23,7 +23,7 @@ use lapin::types::{AMQPValue, ByteArray, FieldTable, LongString, ShortString};
 
 use super::tap::Greeting;
 use crate::routing::{CONTENT_TYPE, Destination, RoutedEvent};
-use crate::sink::DeliveryId;
+use crate::sink::{DeliveryId, Lane};
 
 /// The `app_id` property of every message.
 const APP_ID: &str = "pgoutbox";
@@ -59,6 +59,8 @@ const MIB: usize = 1024 * 1024;
 pub(super) struct AmqpMessage {
     /// The relay's number for this delivery, under which the sink reports the outcome. It is not sent to the broker.
     pub(super) id: DeliveryId,
+    /// The hash of the ordering key. The messages of one lane must reach the broker in order.
+    pub(super) lane: Lane,
     pub(super) envelope: Envelope,
     pub(super) properties: BasicProperties,
     pub(super) body: Bytes,
@@ -150,6 +152,7 @@ impl AmqpMessage {
     /// Fails if the event exceeds the broker's `limits`, or cannot be represented in AMQP.
     pub(super) fn new(
         id: DeliveryId,
+        lane: Lane,
         event: &RoutedEvent,
         limits: &MessageLimits,
     ) -> Result<Self, InvalidAmqpMessage> {
@@ -197,7 +200,7 @@ impl AmqpMessage {
             routing_key: Arc::clone(routing_key),
             message_id,
         };
-        Ok(Self { id, envelope, properties, body })
+        Ok(Self { id, lane, envelope, properties, body })
     }
 }
 

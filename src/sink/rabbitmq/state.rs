@@ -15,6 +15,9 @@
 //! a separate channel. Only one probe runs at a time. When the broker closes the shared channel because of a message, it
 //! does not say which. All unconfirmed messages then become *suspects*, and each is retried as a probe.
 //!
+//! The broker keeps the order only within one channel. A *lane*, which is the messages of one ordering key, therefore never
+//! has a probe and another message in flight together. Other lanes do not wait for it.
+//!
 //! The sink answers the relay with reports in a mailbox:
 //!
 //! | Report | Meaning |
@@ -33,7 +36,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::Duration;
 
@@ -46,7 +49,7 @@ use super::message::{AmqpMessage, Envelope, MessageLimits};
 use super::protocol::{Action, BrokerEvent, Command};
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{Failure, FailureClass};
-use crate::sink::{DeliveryId, Outcome, Pace, Report};
+use crate::sink::{DeliveryId, Lane, Outcome, Pace, Report};
 
 /// The upper limit for messages in flight. Quorum queues are fastest with about this many. A higher limit would also slow
 /// down lapin, the AMQP client, which scans all unconfirmed messages for each cumulative ack.
@@ -60,9 +63,6 @@ pub(super) struct PublishSettings {
     pub(super) max_in_flight: usize,
     /// How long the oldest message may wait for its confirm before the connection counts as lost.
     pub(super) confirm_timeout: Duration,
-    /// Whether an ordering key may have several messages in flight. If so, all messages queue behind one that waits for a
-    /// probe, because they may have the same key.
-    pub(super) is_pipelined: bool,
 }
 
 #[derive(Debug)]
@@ -76,10 +76,11 @@ enum Phase {
     Connecting(Failure),
 }
 
-/// A message on the shared channel that waits for its publisher confirm.
+/// A message that waits for its publisher confirm.
 #[derive(Debug)]
 pub(super) struct Unconfirmed {
     pub(super) id: DeliveryId,
+    pub(super) lane: Lane,
     pub(super) envelope: Envelope,
     pub(super) published_at: Instant,
 }
@@ -97,12 +98,10 @@ pub(super) struct PublishState {
     is_withdrawn: bool,
     /// Whether a message was refused because too many were in flight, so that the relay waits for `Report::Room`.
     awaits_room: bool,
-    /// The messages from the relay that `dispatch` has not examined yet.
+    /// The messages from the relay that are not published yet, oldest first. They are new, or wait because of a probe.
     accepted: Vec<AmqpMessage>,
-    /// The messages that wait for the running probe to end, oldest first.
-    awaiting_probe: VecDeque<AmqpMessage>,
     /// The message of the running probe, if there is one.
-    probe: Option<(DeliveryId, Envelope)>,
+    probe: Option<Unconfirmed>,
     /// The published messages by tag, so the oldest is first. The failure is set if the broker has returned the message as
     /// unroutable, which it does before it sends the confirm.
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
@@ -136,7 +135,6 @@ impl PublishState {
             is_withdrawn: false,
             awaits_room: false,
             accepted: Vec::new(),
-            awaiting_probe: VecDeque::new(),
             probe: None,
             unconfirmed: BTreeMap::new(),
             last_tag: 0,
@@ -214,7 +212,7 @@ impl PublishState {
             }
             BrokerEvent::Confirmed { tag, is_ack } => self.on_confirm(tag, is_ack, now),
             BrokerEvent::Probed(probed) => {
-                let Some((id, envelope)) = self.probe.take() else { return };
+                let Some(Unconfirmed { id, envelope, .. }) = self.probe.take() else { return };
                 let outcome = self.destinations.on_probed(id, &envelope, probed, now);
                 self.report(id, outcome);
             }
@@ -291,49 +289,49 @@ impl PublishState {
 
     /// Counts the accepted messages that have no outcome yet.
     fn in_flight(&self) -> usize {
-        let waiting = self.accepted.len() + self.awaiting_probe.len();
         let probing = usize::from(self.probe.is_some());
-        waiting + self.unconfirmed.len() + probing
+        self.accepted.len() + self.unconfirmed.len() + probing
     }
 
-    /// Publishes as many messages as possible: first those that were waiting for a probe, and then the newly accepted ones. A message that
-    /// [`Self::route`] hands back must wait for the running probe, and is queued in `awaiting_probe`.
+    /// Publishes as many of the accepted messages as possible. If one must wait, so do the later ones of its lane.
     fn dispatch(&mut self, now: Instant) {
-        while let Some(message) = self.awaiting_probe.pop_front() {
-            if let Some(message) = self.route(message, now) {
-                self.awaiting_probe.push_front(message);
-                break;
+        let mut waiting = Vec::new();
+        let mut waiting_lanes = BTreeSet::new();
+        let mut accepted = mem::take(&mut self.accepted);
+        for message in accepted.drain(..) {
+            if waiting_lanes.contains(&message.lane) {
+                waiting.push(message);
+            } else if let Some(message) = self.route(message, now) {
+                waiting_lanes.insert(message.lane);
+                waiting.push(message);
             }
         }
 
-        let mut accepted = mem::take(&mut self.accepted);
-        for message in accepted.drain(..) {
-            let must_wait = self.settings.is_pipelined && !self.awaiting_probe.is_empty();
-            if must_wait {
-                self.awaiting_probe.push_back(message);
-            } else if let Some(waiting) = self.route(message, now) {
-                self.awaiting_probe.push_back(waiting);
-            }
-        }
         // Keep the allocation for the next batch.
+        accepted.append(&mut waiting);
         self.accepted = accepted;
     }
 
-    /// Publishes the message, probes with it or reports it as failed. Returns it instead if it must wait for the running probe.
+    /// Whether a message of `lane` awaits its confirm on the shared channel.
+    fn has_unconfirmed(&self, lane: Lane) -> bool {
+        self.unconfirmed.values().any(|(sent, _)| sent.lane == lane)
+    }
+
+    /// Publishes the message, probes with it or reports it as failed. Returns it instead if it must wait.
     fn route(&mut self, message: AmqpMessage, now: Instant) -> Option<AmqpMessage> {
         let id = message.id;
-        let envelope = &message.envelope;
-        let may_probe = self.probe.is_none();
-        // The running probe may carry a suspect with the same ordering key as this message. This message must then wait, or it
-        // could overtake the suspect on the shared channel.
-        if self.settings.is_pipelined && !may_probe && self.destinations.has_suspects() {
+        let lane = message.lane;
+        // On the shared channel, this message could overtake the probe of its lane.
+        if self.probe.as_ref().is_some_and(|probe| probe.lane == lane) {
             return Some(message);
         }
 
+        let envelope = &message.envelope;
+        let may_probe = self.probe.is_none();
         match self.destinations.decide(id, envelope, may_probe, now) {
             // `destinations.admit` applies a rate limit to a destination whose last confirm was a nack.
             PublishDecision::Publish if self.destinations.admit(envelope, now) => {
-                let sent = Unconfirmed { id, envelope: envelope.clone(), published_at: now };
+                let sent = Unconfirmed { id, lane, envelope: envelope.clone(), published_at: now };
                 self.last_tag += 1;
                 self.unconfirmed.insert(self.last_tag, (sent, None));
                 self.actions.push(Action::Publish(self.last_tag, message));
@@ -342,9 +340,12 @@ impl PublishState {
             PublishDecision::Publish => {
                 self.report(id, Outcome::Returned(error::nack_failure(envelope)));
             }
+            // As a probe, this message could overtake the earlier ones of its lane.
+            PublishDecision::Probe(_) if self.has_unconfirmed(lane) => return Some(message),
             // `failed_probes` counts the destination's earlier failed probes. Each lengthens the timeout, so that a slow queue can pass.
             PublishDecision::Probe(failed_probes) => {
-                self.probe = Some((id, envelope.clone()));
+                let sent = Unconfirmed { id, lane, envelope: envelope.clone(), published_at: now };
+                self.probe = Some(sent);
                 self.actions.push(Action::Probe(message, failed_probes));
             }
             PublishDecision::WaitForProbe => return Some(message),
@@ -411,7 +412,6 @@ impl PublishState {
         self.phase = phase;
         self.required_reports = None;
         self.accepted.clear();
-        self.awaiting_probe.clear();
     }
 
     /// Enters `phase` and forgets all messages. Returns those that were unconfirmed on the shared channel.

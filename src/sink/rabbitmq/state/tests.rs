@@ -77,6 +77,11 @@ struct Published {
 /// The state machine, together with the state of the simulated broker and relay.
 struct Model {
     state: PublishState,
+    is_pipelined: bool,
+    /// The lane of every delivery so far.
+    lanes: BTreeMap<DeliveryId, Lane>,
+    /// The delivery that each lane has published last, on either channel.
+    last_published: BTreeMap<Lane, DeliveryId>,
     now: Instant,
     link: Link,
     is_blocked: bool,
@@ -99,13 +104,13 @@ struct Model {
 impl Model {
     fn new(is_pipelined: bool) -> Self {
         let now = Instant::now();
-        let settings = PublishSettings {
-            max_in_flight: MAX_IN_FLIGHT,
-            confirm_timeout: CONFIRM_TIMEOUT,
-            is_pipelined,
-        };
+        let settings =
+            PublishSettings { max_in_flight: MAX_IN_FLIGHT, confirm_timeout: CONFIRM_TIMEOUT };
         Self {
             state: PublishState::new(settings, LIMITS, Destinations::default(), now),
+            is_pipelined,
+            lanes: BTreeMap::new(),
+            last_published: BTreeMap::new(),
             now,
             link: Link::Up,
             is_blocked: false,
@@ -166,8 +171,15 @@ impl Model {
                     routing_key: "k".into(),
                     message_id: vec![message_number].into(),
                 };
+                // With pipelining, the numbers 0 and 1 share a lane, and so do 2 and 3. Each lane thus uses both exchanges.
+                let lane = if self.is_pipelined {
+                    Lane(u64::from(message_number / 2))
+                } else {
+                    Lane(id.0)
+                };
+                self.lanes.insert(id, lane);
                 let properties = lapin::BasicProperties::default();
-                self.batch.push(AmqpMessage { id, envelope, properties, body: Bytes::new() });
+                self.batch.push(AmqpMessage { id, lane, envelope, properties, body: Bytes::new() });
                 self.unsettled.insert(id);
             }
             Step::Seal => self.state.accept(&mut self.batch, self.reports_taken),
@@ -272,12 +284,17 @@ impl Model {
 
     fn carry_out_action(&mut self, action: Action) {
         match action {
-            Action::Publish(tag, AmqpMessage { id, envelope, .. }) => {
+            Action::Publish(tag, AmqpMessage { id, lane, envelope, .. }) => {
                 self.assert_may_publish(id);
+                self.last_published.insert(lane, id);
                 self.published.push(Published { tag, id, envelope, is_returned: false });
             }
             Action::Probe(message, _) => {
                 self.assert_may_publish(message.id);
+                let may_overtake =
+                    self.published.iter().any(|sent| self.lanes[&sent.id] == message.lane);
+                assert!(!may_overtake, "the probe can overtake a message on the shared channel");
+                self.last_published.insert(message.lane, message.id);
                 assert_eq!(self.probe.replace(message.id), None, "two probes");
             }
             Action::OpenChannel(_) => self.close(Link::NeedsChannel),
@@ -296,10 +313,14 @@ impl Model {
         assert!(in_flight.len() < MAX_IN_FLIGHT);
         // A message that is in flight but not in `unsettled` was withdrawn. The broker could store it after this one.
         assert!(in_flight.iter().all(|it| self.unsettled.contains(it)), "beside a withdrawn one");
-        if self.state.settings.is_pipelined {
-            // Delivery IDs grow in the order of enqueuing, so a higher one in flight has overtaken this message.
-            assert!(in_flight.iter().all(|it| *it < id), "{id:?} is overtaken");
-        }
+
+        // Delivery IDs grow in the order of enqueuing, so a higher one has overtaken this message.
+        let lane = self.lanes[&id];
+        let last_published = self.last_published.get(&lane);
+        assert!(last_published.is_none_or(|last| *last < id), "{id:?} is overtaken");
+        // The broker keeps no order between two channels.
+        let probed_lane = self.probe.map(|probe| self.lanes[&probe]);
+        assert_ne!(probed_lane, Some(lane), "{id:?} can overtake the probe");
     }
 
     /// Simulates the end of the shared channel: the broker forgets the probe and all unconfirmed messages.
@@ -360,6 +381,25 @@ proptest! {
         model.recover_and_drain();
         prop_assert_eq!(model.acknowledged, acknowledged + 1);
     }
+}
+
+#[test]
+fn a_probe_holds_back_only_its_own_lane() {
+    let is_pipelined = true;
+    let mut model = Model::new(is_pipelined);
+    // A confirm timeout puts both destinations in doubt.
+    model.run([Step::Enqueue(0), Step::Enqueue(1), Step::Seal]);
+    model.run([Step::Wait(CONFIRM_TIMEOUT.as_secs()), Step::Recover(true), Step::TakeReports]);
+
+    // The first message clears its destination, and the second becomes a probe. Only the last is in another lane.
+    model.run([0, 1, 0, 2].map(Step::Enqueue));
+    model.run([Step::Seal, Step::EndProbe(PROBE_ACKNOWLEDGED)]);
+    let published_lanes =
+        |model: &Model| Vec::from_iter(model.published.iter().map(|sent| model.lanes[&sent.id]));
+    assert_eq!(published_lanes(&model), [Lane(1)]);
+
+    model.run([Step::EndProbe(PROBE_ACKNOWLEDGED)]);
+    assert_eq!(published_lanes(&model), [Lane(1), Lane(0)]);
 }
 
 #[test]
