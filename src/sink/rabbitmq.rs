@@ -15,6 +15,7 @@
 //! - `channel` publishes on the AMQP channel that messages normally share, and collects the confirms.
 //! - `connect` opens the socket and logs in.
 //! - `create` declares missing exchanges, queues and bindings, if the sink has a `create` section.
+//! - `credentials` renews an expiring token, and tells an expired secret from a missing permission.
 //! - `destinations` tracks which destinations accept messages, and which must be tested first.
 //! - `error` converts AMQP errors into failures with fixes.
 //! - `gates` keeps messages away from a failing exchange or destination during its backoff.
@@ -28,6 +29,7 @@
 mod channel;
 mod connect;
 mod create;
+mod credentials;
 mod destinations;
 mod driver;
 mod error;

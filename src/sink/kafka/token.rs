@@ -9,8 +9,6 @@ mod oidc;
 use std::ffi::{CString, c_char};
 use std::time::{Duration, SystemTime};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rdkafka::ClientContext;
 use rdkafka::bindings::rd_kafka_oauthbearer_set_token;
 use rdkafka::client::Client;
@@ -20,6 +18,7 @@ use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use crate::config::{AwsIam, KafkaConfig, KafkaTokens, Secret, SecretCommand, TokenSource};
+use crate::net::password::jwt_expiry;
 use crate::net::{aws, command};
 use crate::primitives::failure::Failure;
 
@@ -94,22 +93,6 @@ impl EndpointAnswer {
             self.expires_in.as_f64().or_else(|| self.expires_in.as_str()?.parse().ok())?;
         Duration::try_from_secs_f64(seconds).ok()
     }
-}
-
-/// The claims of a JSON Web Token (RFC 7519).
-#[derive(Deserialize)]
-struct Claims {
-    /// The expiry time, in seconds since the Unix epoch.
-    exp: f64,
-}
-
-/// Returns the time in the token's `exp` claim, or `None` unless it is a JSON Web Token with that claim.
-fn jwt_expiry(token: &str) -> Option<SystemTime> {
-    // The format is `header.payload.signature`.
-    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: Claims = serde_json::from_slice(&payload).ok()?;
-    let since_epoch = Duration::try_from_secs_f64(claims.exp).ok()?;
-    SystemTime::UNIX_EPOCH.checked_add(since_epoch)
 }
 
 impl Token {

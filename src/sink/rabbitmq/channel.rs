@@ -9,7 +9,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, Fuse, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use lapin::options::BasicPublishOptions;
@@ -17,9 +17,10 @@ use lapin::types::ShortString;
 use lapin::{Channel, Error, Event};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
+use super::credentials::renew_tokens;
 use super::link::{Link, RESPONSE_TIMEOUT};
 use super::message::AmqpMessage;
-use super::probe::{PublishProbeResult, probe};
+use super::probe::probe;
 use super::protocol::BrokerEvent;
 use super::{ALARM_FIX, error};
 use crate::primitives::failure::Failure;
@@ -40,7 +41,9 @@ pub(super) struct PublishChannel {
     /// One future for each message that awaits its confirm.
     confirms: FuturesUnordered<BoxFuture<'static, Confirm>>,
     /// The running probe, if there is one.
-    probe: Option<BoxFuture<'static, PublishProbeResult>>,
+    probe: Option<BoxFuture<'static, BrokerEvent>>,
+    /// Renews the connection's token in the background. It ends if there is nothing to renew, and `Fuse` then keeps it pending.
+    token_renewal: Fuse<BoxFuture<'static, ()>>,
     health_checks: Interval,
 }
 
@@ -48,7 +51,8 @@ impl PublishChannel {
     pub(super) fn new(link: Link) -> Self {
         let mut health_checks = interval(HEALTH_CHECK_INTERVAL);
         health_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { link, confirms: FuturesUnordered::new(), probe: None, health_checks }
+        let token_renewal = renew_tokens(Arc::clone(&link.broker)).boxed().fuse();
+        Self { link, confirms: FuturesUnordered::new(), probe: None, token_renewal, health_checks }
     }
 
     /// Starts to publish a message on the shared channel. `tag` identifies it in the resulting `BrokerEvent::Confirmed`.
@@ -90,8 +94,9 @@ impl PublishChannel {
             Some(first) = self.confirms.next() => return self.collect_confirms(Some(first), events),
             Some(probed) = OptionFuture::from(self.probe.as_mut()) => {
                 self.probe = None;
-                events.push(BrokerEvent::Probed(probed));
+                events.push(probed);
             }
+            () = &mut self.token_renewal => {}
             Some(event) = self.link.events.next() => match translate(event) {
                 Ok(event) => events.extend(event),
                 // The shared channel is still open, so this error belongs to another channel.

@@ -21,12 +21,13 @@ use tokio_util::compat::TokioAsyncReadCompatExt as _;
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 
+use super::credentials::Credentials;
 use super::error::AmqpErrorContext;
-use super::link::{BrokerConnection, Link, SocketGuard};
+use super::link::{BrokerConnection, Link, SocketGuard, close_gracefully};
 use super::message::MessageLimits;
 use super::runtime::{self, BrokerRuntime, BrokerStream};
 use super::tap::Tap;
-use crate::config::{AmqpUrl, RabbitMqConfig, Sasl, Secret};
+use crate::config::{AmqpUrl, PasswordSource, RabbitMqConfig, Sasl, Secret};
 use crate::net::{password, tls};
 use crate::primitives::failure::{Failure, FailureClass};
 
@@ -37,7 +38,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const MAX_FRAME_BYTES: u32 = 131_072;
 
 /// Opens connections, and remembers which server to try first.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Connector {
     /// A copy of the sink's configuration, whose `servers` are rotated so that the one to try next comes first.
     config: RabbitMqConfig,
@@ -82,6 +83,37 @@ impl Connector {
         Err(failure_to_report)
     }
 
+    /// Returns the source of the password, if the login uses one that can change while the relay runs.
+    pub(super) fn rotating_password(&self) -> Option<&PasswordSource> {
+        let source = self.config.password.as_ref()?;
+        match (&self.config.sasl, source) {
+            (Sasl::Plain, PasswordSource::File(_) | PasswordSource::Command(_)) => Some(source),
+            _ => None,
+        }
+    }
+
+    /// Finds out whether `server` accepts `secret`, on a connection that is closed immediately.
+    pub(super) async fn test_login(
+        &self,
+        server: &AmqpUrl,
+        secret: &Secret,
+        error_context: &AmqpErrorContext,
+    ) -> Result<(), Failure> {
+        let logging_in = Box::pin(async {
+            let tap = Arc::new(Tap::default());
+            let (stream, _socket_guard) = self.open_stream(server, error_context, &tap).await?;
+            let login = self.login(server, secret, stream).await;
+            let has_greeted = tap.greeting().is_some();
+            let connection =
+                login.map_err(|error| error_context.login_failure(&error, has_greeted))?;
+            close_gracefully(&connection).await;
+            Ok::<(), Failure>(())
+        });
+        timeout(CONNECT_TIMEOUT, logging_in)
+            .await
+            .map_err(|_| error_context.connect_timeout_failure())?
+    }
+
     /// Connects and logs in to one server, within `CONNECT_TIMEOUT`.
     async fn connect_to(&self, server: &AmqpUrl) -> Result<Link, Failure> {
         let AmqpUrl { host, port, .. } = server;
@@ -104,13 +136,9 @@ impl Connector {
             create: self.config.create.clone(),
         };
 
-        timeout(CONNECT_TIMEOUT, Box::pin(self.open(server, &error_context))).await.map_err(
-            |_| {
-                let message =
-                    format!("timed out connecting to RabbitMQ at `{}`", error_context.server);
-                Failure::transient(message).code("timeout")
-            },
-        )?
+        timeout(CONNECT_TIMEOUT, Box::pin(self.open(server, &error_context)))
+            .await
+            .map_err(|_| error_context.connect_timeout_failure())?
     }
 
     /// Opens the socket, logs in, and opens the channel for publishing.
@@ -146,6 +174,7 @@ impl Connector {
             // Unless `max_message_size` is configured, the limit is the default of the version in the greeting.
             limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
+            credentials: Box::new(Credentials::new(self.clone(), server.clone(), password)),
             channels_opened: AtomicU32::new(0),
             connection,
             _socket_guard: socket_guard,

@@ -17,6 +17,7 @@ use crate::sink::{NO_ROUTE, Outcome};
 // These are the reply codes of AMQP 0-9-1. The specification calls `UNROUTABLE` "no-route".
 const CONTENT_TOO_LARGE: u16 = 311;
 const UNROUTABLE: u16 = 312;
+const CONNECTION_FORCED: u16 = 320;
 pub(super) const ACCESS_REFUSED: u16 = 403;
 pub(super) const NOT_FOUND: u16 = 404;
 const PRECONDITION_FAILED: u16 = 406;
@@ -24,6 +25,9 @@ const NOT_ALLOWED: u16 = 530;
 
 const WRONG_PORT_FIX: &str =
     "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
+
+const CONNECTION_LIMIT_FIX: &str =
+    "close unused connections, or raise the connection limit of the virtual host, user or node";
 
 /// Builds failures whose messages and fixes name one connection's server, virtual host and user.
 #[derive(Clone, Debug)]
@@ -49,6 +53,35 @@ pub(super) fn reply_code(error: &Error) -> Option<u16> {
 /// Whether the broker closed a channel because of a message's size or properties, as opposed to its exchange.
 pub(super) fn is_about_message(error: &Error) -> bool {
     matches!(reply_code(error), Some(CONTENT_TOO_LARGE | PRECONDITION_FAILED))
+}
+
+/// Whether the broker has rejected a secret, or denied access to a virtual host, an exchange or a queue.
+pub(super) fn is_access_denied(failure: &Failure) -> bool {
+    failure.class() == FailureClass::Fixable
+        && matches!(failure_reply_code(failure), Some(ACCESS_REFUSED | NOT_ALLOWED))
+}
+
+/// Whether an operation was cut short by the network, a shutdown or an operator, as opposed to being refused.
+pub(super) fn is_interruption(failure: &Failure) -> bool {
+    failure.error_code() == Some("connection")
+        || failure_reply_code(failure) == Some(CONNECTION_FORCED)
+}
+
+fn failure_reply_code(failure: &Failure) -> Option<u16> {
+    failure.error_code()?.parse().ok()
+}
+
+/// Extends the fix for a missing permission, because `rabbitmqctl` cannot change the permissions that a token carries.
+pub(super) fn add_token_scope_fix(failure: &mut Failure) {
+    if let Some(fix) = failure.known_fix()
+        && fix.starts_with("`rabbitmqctl")
+    {
+        let fix = format!(
+            "add the permission to the token's scopes, and restart the relay or wait for its next token; \
+             if RabbitMQ stores this user's permissions itself: {fix}"
+        );
+        *failure = failure.clone().fix(fix);
+    }
 }
 
 impl AmqpErrorContext {
@@ -151,6 +184,13 @@ impl AmqpErrorContext {
                 "correct the user name or password; to test them: `{}`",
                 shell::command(["rabbitmqctl", "authenticate_user", username])
             )),
+            // The limits of a node, a virtual host and a user have the same code as denied access.
+            Some(NOT_ALLOWED) if error.to_string().contains("connection limit (") => failure_with_reply_code(
+                FailureClass::Transient,
+                format!("RabbitMQ at `{server}` has reached a connection limit"),
+                error,
+            )
+            .fix(CONNECTION_LIMIT_FIX),
             Some(NOT_ALLOWED) if vhost.is_empty() => failure_with_reply_code(
                 FailureClass::Fixable,
                 format!("RabbitMQ at `{server}` denies `{username}` access to the virtual host with an empty name"),
@@ -171,6 +211,11 @@ impl AmqpErrorContext {
             }),
             _ => self.classify_disconnect(error, "did not complete the login"),
         }
+    }
+
+    pub(super) fn connect_timeout_failure(&self) -> Failure {
+        let message = format!("timed out connecting to RabbitMQ at `{}`", self.server);
+        Failure::transient(message).code("timeout")
     }
 
     /// Describes the loss of an established connection.

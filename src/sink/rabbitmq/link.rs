@@ -17,9 +17,10 @@ use lapin::{Channel, Connection, Error, ErrorKind, Event, ExchangeKind};
 use socket2::Socket;
 use tokio::time::timeout;
 
-use super::error::AmqpErrorContext;
+use super::credentials::Credentials;
+use super::error::{ACCESS_REFUSED, AmqpErrorContext, reply_code};
 use super::message::{Envelope, MessageLimits};
-use super::tap::Tap;
+use super::tap::{Greeting, Tap};
 use crate::primitives::failure::Failure;
 
 /// How long the server may take to answer one request.
@@ -53,6 +54,8 @@ pub(super) struct BrokerConnection {
     /// Parses a copy of the incoming bytes for two things that lapin does not report reliably: the server's properties, and
     /// which messages the server has returned as unroutable. It stores those messages by channel until they are taken.
     pub(super) tap: Arc<Tap>,
+    /// The password or token with which the connection is logged in.
+    pub(super) credentials: Box<Credentials>,
     /// How many channel numbers have been used, including those of closed channels.
     pub(super) channels_opened: AtomicU32,
     pub(super) connection: Connection,
@@ -94,10 +97,15 @@ impl Link {
 
     /// Tries briefly to close the connection gracefully. The socket is shut down in any case when the connection is dropped.
     pub(super) async fn close(self) {
-        let closing = self.broker.connection.close(REPLY_SUCCESS, "OK".into());
-        if let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, closing).await {
-            tracing::debug!(%error, "closing the connection");
-        }
+        close_gracefully(&self.broker.connection).await;
+    }
+}
+
+/// Sends `connection.close`, and waits briefly for the server to confirm it.
+pub(super) async fn close_gracefully(connection: &Connection) {
+    let closing = connection.close(REPLY_SUCCESS, "OK".into());
+    if let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, closing).await {
+        tracing::debug!(%error, "closing the connection");
     }
 }
 
@@ -138,7 +146,7 @@ impl BrokerConnection {
         .await
     }
 
-    /// Verifies that these exchanges exist, without creating any.
+    /// Verifies that these exchanges exist, without creating any. It skips those that a publisher may not look up.
     ///
     /// # Errors
     ///
@@ -147,7 +155,9 @@ impl BrokerConnection {
         &self,
         exchanges: &[String],
     ) -> Result<(), FailureAtDestination> {
-        let channel = self.open_plain_channel().await.map_err(|failure| (None, failure))?;
+        let needs_configure =
+            self.tap.greeting().is_some_and(Greeting::passive_declare_needs_configure);
+        let mut channel = self.open_plain_channel().await.map_err(|failure| (None, failure))?;
         for exchange in exchanges {
             // A name that is too long for AMQP cannot be checked. Its events are rejected when they are sent.
             let Ok(name) = ShortString::try_new(exchange) else { continue };
@@ -164,6 +174,12 @@ impl BrokerConnection {
                 with_response_timeout(channel.exchange_declare(name, kind, options, arguments))
                     .await;
             if let Err(error) = declared {
+                if needs_configure && reply_code(&error) == Some(ACCESS_REFUSED) {
+                    // The user may still be allowed to publish. The refusal has closed the channel.
+                    channel = self.open_plain_channel().await.map_err(|failure| (None, failure))?;
+                    continue;
+                }
+
                 // A routing key would add a queue binding to the suggested fix. This check involves no message, so it has none.
                 let routing_key = None;
                 let failure = self.error_context.exchange_failure(exchange, routing_key, &error);

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::channel::publish;
+use super::credentials::is_jwt;
 use super::error;
 use super::link::{BrokerConnection, RESPONSE_TIMEOUT};
 use super::message::AmqpMessage;
+use super::protocol::BrokerEvent;
 use crate::primitives::failure::Failure;
 use crate::sink::Outcome;
 
@@ -31,10 +33,43 @@ pub(super) enum PublishProbeResult {
     CreationFailed(Failure),
 }
 
-/// Publishes `message` on a new channel, and waits for its confirm. If the sink is configured to create exchanges and
-/// queues, the missing ones are created first. `failed_probes` counts the earlier failures of this destination.
+/// Probes the destination of `message`, which has failed `failed_probes` times before. Returns `Probed` with the result, or
+/// `ConnectionLost` if the fault lies with the connection, so that the destination is not blamed.
 pub(super) async fn probe(
     broker: Arc<BrokerConnection>,
+    message: AmqpMessage,
+    failed_probes: u32,
+) -> BrokerEvent {
+    // The secret is read first, because an expired one may be renewed while the probe runs.
+    let secret = broker.credentials.current_secret();
+    let mut result = publish_on_new_channel(&broker, message, failed_probes).await;
+    let (PublishProbeResult::ExchangeRejects(failure)
+    | PublishProbeResult::CreationFailed(failure)) = &mut result
+    else {
+        return BrokerEvent::Probed(result);
+    };
+
+    let server = &broker.error_context.server;
+    if error::is_interruption(failure) && !broker.is_connected() {
+        let reason = format!("lost the connection to RabbitMQ at `{server}`");
+        return BrokerEvent::ConnectionLost(Failure::transient(reason).code("connection"));
+    }
+    if error::is_access_denied(failure) {
+        if broker.credentials.has_expired(&secret, &broker.error_context).await {
+            let reason = format!("the password or token for RabbitMQ at `{server}` has expired");
+            return BrokerEvent::ConnectionLost(Failure::transient(reason).code("connection"));
+        }
+        if is_jwt(&secret) {
+            error::add_token_scope_fix(failure);
+        }
+    }
+    BrokerEvent::Probed(result)
+}
+
+/// Publishes `message` on a new channel, and waits for its confirm. If the sink is configured to create exchanges and
+/// queues, the missing ones are created first. `failed_probes` counts the earlier failures of this destination.
+async fn publish_on_new_channel(
+    broker: &BrokerConnection,
     message: AmqpMessage,
     failed_probes: u32,
 ) -> PublishProbeResult {

@@ -102,6 +102,13 @@ impl Greeting {
         }
     }
 
+    /// Whether the server refuses a passive declaration without the configure permission. Earlier versions require no
+    /// permission. Later ones accept any, so their refusal proves that the user may not publish either.
+    pub(super) fn passive_declare_needs_configure(&self) -> bool {
+        let without_suffix = self.version.split(['-', '+']).next();
+        matches!(without_suffix, Some("4.2.6" | "4.3.0"))
+    }
+
     /// The first number of the server's version, if it reports one.
     pub(super) fn major_version(&self) -> Option<u32> {
         self.version.split('.').next()?.parse().ok()
@@ -213,6 +220,16 @@ mod tests {
                 // A return can be taken only once.
                 prop_assert!(tap.take_returns(channel).is_empty(), "once");
             }
+        }
+    }
+
+    #[test]
+    fn only_two_releases_need_configure_for_a_passive_declare() {
+        for (version, expected) in
+            [("4.2.5", false), ("4.2.6", true), ("4.3.0+1", true), ("4.3.1", false)]
+        {
+            let greeting = Greeting { version: version.to_owned(), ..Greeting::default() };
+            assert_eq!(greeting.passive_declare_needs_configure(), expected, "{version}");
         }
     }
 

@@ -7,4 +7,5 @@ mod exchanges;
 mod connection_faults;
 mod limits;
 mod login;
+mod tokens;
 mod setup;

@@ -8,6 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustix::process::getpgrp;
 use tempfile::TempDir;
 
@@ -55,6 +57,38 @@ impl PrivateRabbit {
 
     /// Starts a fresh node, with `settings` added to `rabbitmq.conf` as names and values.
     pub(crate) async fn start(version: RabbitVersion, settings: &[(&str, &str)]) -> Self {
+        Self::start_with_files(version, settings, &[]).await
+    }
+
+    /// Starts a node that also accepts OAuth 2 tokens for the audience `rabbitmq`, signed with HS256 under the key ID `k`.
+    pub(crate) async fn start_with_oauth(version: RabbitVersion, signing_key: &[u8]) -> Self {
+        // A channel notices an expired token at its next tick, which by default comes once per minute.
+        let advanced = r#"[
+            {rabbit, [{channel_tick_interval, 500}]},
+            {rabbitmq_auth_backend_oauth2, [
+                {resource_server_id, <<"rabbitmq">>},
+                {key_config, [{signing_keys, #{<<"k">> => {map,
+                    #{<<"kty">> => <<"oct">>, <<"alg">> => <<"HS256">>, <<"k">> => <<"$KEY">>}
+                }}}]}
+            ]}
+        ].
+        "#;
+        let advanced = advanced.replace("$KEY", &URL_SAFE_NO_PAD.encode(signing_key));
+        let files = [
+            ("enabled_plugins", "[rabbitmq_management,rabbitmq_auth_backend_oauth2]."),
+            ("advanced.config", advanced.as_str()),
+        ];
+        let settings =
+            [("auth_backends.1", "internal"), ("auth_backends.2", "rabbit_auth_backend_oauth2")];
+        Self::start_with_files(version, &settings, &files).await
+    }
+
+    /// Like [`Self::start`], but first adds or replaces `files` in the node's directory, given as names and contents.
+    async fn start_with_files(
+        version: RabbitVersion,
+        settings: &[(&str, &str)],
+        files: &[(&str, &str)],
+    ) -> Self {
         let dir = server_directory();
         let node = RabbitNode {
             port: free_port(),
@@ -64,6 +98,12 @@ impl PrivateRabbit {
             is_private: true,
         };
         configure(dir.path(), version, &node, settings);
+        for (name, text) in files {
+            let file = dir.path().join(name);
+            fs::write(&file, text).unwrap();
+            chown_to_server_account(&file);
+        }
+
         let process = launch(dir.path());
         let mut this = Self { process, node, dir };
         this.wait_ready().await;

@@ -12,6 +12,7 @@ use std::fs;
 
 use pgoutbox::internals::config::{PasswordSource, RabbitMqConfig, Sasl, TlsFiles};
 use pgoutbox::internals::failure::{Failure, FailureClass};
+use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::confirms::numbered_event;
@@ -20,6 +21,7 @@ use crate::support::{Certificates, PrivateRabbit, Proxy, QueueKind, Rabbit, Rabb
 
 on_rabbitmq!(
     a_rejected_login_fails_the_start,
+    a_connection_limit_is_a_transient_failure,
     hosts_are_tried_in_turn,
     amqps_works_with_a_private_ca_and_a_client_certificate,
     a_new_password_in_its_file_is_used_by_the_next_connection,
@@ -59,6 +61,23 @@ async fn a_rejected_login_fails_the_start(version: RabbitVersion) {
     let tls_to_plaintext_port = config(&[format!("amqps://localhost:{}", node.port)]);
     let (class, _, failure) = expect_start_failure(&tls_to_plaintext_port).await;
     assert_eq!(class, FailureClass::Fixable, "{failure}");
+}
+
+async fn a_connection_limit_is_a_transient_failure(version: RabbitVersion) {
+    let rabbit = Rabbit::create(version, "limit");
+    let management = rabbit.node().management;
+    let config = config(&[rabbit.relay_url()]);
+    for kind in ["vhost-limits", "user-limits"] {
+        let limit = [kind, rabbit.name(), "max-connections"];
+        management.put(&limit, &json!({"value": 0}));
+        let (class, code, failure) = expect_start_failure(&config).await;
+        assert_eq!((class, code.as_str()), (FailureClass::Transient, "530"), "{kind}: {failure}");
+        assert!(failure.known_fix().unwrap().contains("raise the connection limit"), "{failure:?}");
+
+        management.put(&limit, &json!({"value": 100}));
+        let driver = setup::start(rabbit.relay_url()).await;
+        driver.stop().await;
+    }
 }
 
 async fn hosts_are_tried_in_turn(version: RabbitVersion) {

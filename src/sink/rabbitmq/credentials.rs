@@ -1,0 +1,124 @@
+//! Keeps a connection's token valid, and tells an expired secret from a missing permission.
+//!
+//! When an OAuth 2 token expires, RabbitMQ 4.2.6 and later close the connection. Earlier versions keep it open, and answer
+//! each publish with `ACCESS_REFUSED`, as they do if a permission is missing. The sink has two defenses:
+//!
+//! - [`renew_tokens`] runs beside the publishing, and replaces a JSON Web Token before it expires.
+//! - Before the sink reports a missing permission, [`Credentials::has_expired`] tries the secret in a *test login*, on a
+//!   second connection. The sink reconnects only if that fails, so a missing permission does not cost it the connection.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::connect::Connector;
+use super::error::{AmqpErrorContext, is_access_denied};
+use super::link::BrokerConnection;
+use crate::config::{AmqpUrl, PasswordSource, Secret};
+use crate::net::password;
+use crate::primitives::failure::Failure;
+
+/// The shortest time between two attempts to renew a token.
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time between two attempts once the token has expired.
+const OVERDUE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The secret of one connection, and the means to test a secret on the same server.
+#[derive(Debug)]
+pub(super) struct Credentials {
+    connector: Connector,
+    server: AmqpUrl,
+    /// The password or token that the broker has last accepted for the connection.
+    secret: Mutex<Secret>,
+}
+
+impl Credentials {
+    pub(super) fn new(connector: Connector, server: AmqpUrl, secret: Secret) -> Self {
+        Self { connector, server, secret: Mutex::new(secret) }
+    }
+
+    pub(super) fn current_secret(&self) -> Secret {
+        self.secret.lock().clone()
+    }
+
+    /// Whether the broker no longer accepts `secret`. The broker is asked because its clock may differ from ours, and
+    /// because an opaque token does not state its expiry.
+    pub(super) async fn has_expired(
+        &self,
+        secret: &Secret,
+        error_context: &AmqpErrorContext,
+    ) -> bool {
+        let can_expire = is_jwt(secret) || self.connector.rotating_password().is_some();
+        if !can_expire {
+            return false;
+        }
+        match self.connector.test_login(&self.server, secret, error_context).await {
+            Ok(()) => false,
+            Err(failure) if is_access_denied(&failure) => true,
+            // The test is inconclusive, so our own clock decides.
+            Err(_) => remaining_lifetime(secret) == Some(Duration::ZERO),
+        }
+    }
+}
+
+/// Renews the connection's token whenever half of its remaining lifetime has passed, so that the attempts become more
+/// frequent if they fail. Returns immediately unless the secret is a JSON Web Token from a file or a command.
+pub(super) async fn renew_tokens(broker: Arc<BrokerConnection>) {
+    let credentials = &broker.credentials;
+    let Some(source) = credentials.connector.rotating_password() else { return };
+    while let Some(remaining) = remaining_lifetime(&credentials.current_secret()) {
+        let delay = if remaining.is_zero() {
+            OVERDUE_RENEWAL_INTERVAL
+        } else {
+            MIN_RENEWAL_INTERVAL.max(remaining / 2)
+        };
+        sleep(delay).await;
+
+        if let Err(failure) = renew_token(&broker, source).await {
+            let server = broker.error_context.server.as_str();
+            tracing::warn!(server, %failure, "cannot renew the RabbitMQ token; retrying");
+        }
+    }
+}
+
+/// Looks the token up again, and passes a new one to the broker with `connection.update-secret`.
+async fn renew_token(broker: &BrokerConnection, source: &PasswordSource) -> Result<(), Failure> {
+    let BrokerConnection { credentials, connection, error_context, .. } = broker;
+    let token = password::look_up_async(source, "rabbitmq").await?;
+    if token == credentials.current_secret() {
+        return Ok(());
+    }
+    if !is_jwt(&token) {
+        return Err(Failure::fixable("the new password is not a JSON Web Token with an expiry"));
+    }
+
+    // The broker closes a connection whose new token it rejects, although the old one may still be valid. Any other
+    // failure of the test, such as a connection limit, must not prevent the renewal.
+    let login = credentials.connector.test_login(&credentials.server, &token, error_context).await;
+    if let Err(failure) = login
+        && is_access_denied(&failure)
+    {
+        return Err(failure);
+    }
+
+    // This has no timeout, because a blocked connection answers only after the alarm. Heartbeats detect a dead one.
+    let updated = connection.update_secret(token.expose().into(), "token renewal".into()).await;
+    updated.map_err(|error| error_context.connection_failure(&error))?;
+    *credentials.secret.lock() = token;
+    tracing::debug!(server = error_context.server, "renewed the RabbitMQ token");
+    Ok(())
+}
+
+/// Whether `secret` is a JSON Web Token with an expiry.
+pub(super) fn is_jwt(secret: &Secret) -> bool {
+    password::jwt_expiry(secret.expose()).is_some()
+}
+
+/// Returns how long a token stays valid, which is zero once it has expired, or `None` if the secret states no expiry.
+fn remaining_lifetime(secret: &Secret) -> Option<Duration> {
+    let expiry = password::jwt_expiry(secret.expose())?;
+    Some(expiry.duration_since(SystemTime::now()).unwrap_or_default())
+}

@@ -1,0 +1,151 @@
+//! Tests the RabbitMQ sink with expiring tokens, on a private node with the OAuth 2 plugin.
+//!
+//! A `SinkDriver` takes the relay's place. A relay parks only events that the sink returns or rejects, so no event may end
+//! that way. The driver's `resets` counts how often the sink has lost its channel or its connection.
+
+use std::collections::HashSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pgoutbox::internals::config::{PasswordSource, Secret, SecretCommand};
+use ring::hmac;
+use serde_json::json;
+use tokio::time::{Instant, interval};
+
+use super::setup::{self, config, event};
+use crate::sink::driver::SinkDriver;
+use crate::support::{
+    EXCHANGE, PrivateRabbit, QueueKind, Rabbit, RabbitReader, RabbitVersion, wait_until,
+};
+
+const SIGNING_KEY: &[u8] = b"the key that signs the tokens of this test";
+const TOKEN_LIFETIME: Duration = Duration::from_secs(6);
+const EVENTS_PER_BATCH: usize = 5;
+
+/// A starved machine can miss a renewal, but a sink that never renews its token soon exceeds this number of resets.
+const MAX_RESETS: usize = 20;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_expire_under_traffic_without_failing_or_reordering_an_event() {
+    let broker = PrivateRabbit::start_with_oauth(RabbitVersion::Newest, SIGNING_KEY).await;
+    let folder = tempfile::tempdir().unwrap();
+    let password_file = folder.path().join("password");
+    let printed_file = folder.path().join("printed");
+    let command = SecretCommand {
+        program: "cat".to_owned(),
+        arguments: vec![Secret::new(printed_file.to_str().unwrap())],
+    };
+    let file_source = PasswordSource::File(password_file.clone());
+    tokio::join!(
+        Box::pin(run_scenario(&broker, file_source, &password_file)),
+        Box::pin(run_scenario(&broker, PasswordSource::Command(command), &printed_file)),
+    );
+}
+
+/// Runs the test in a virtual host of its own, with a `source` that yields the content of `token_file`.
+async fn run_scenario(broker: &PrivateRabbit, source: PasswordSource, token_file: &Path) {
+    let rabbit = Rabbit::create_on(broker.node(), "tokens");
+    rabbit.create_layout(QueueKind::Classic);
+    let mut config = config(&[broker.node().url("relay", "unused", rabbit.name())]);
+    config.password = Some(source);
+    config.max_unsettled_per_key = EVENTS_PER_BATCH;
+
+    let issuer = tokio::spawn(issue_tokens(token_file.to_owned()));
+    let mut driver =
+        wait_until("a login", async || setup::start_with_config(&config, &[]).await.ok()).await;
+    outlive_three_tokens_on_one_channel(&mut driver).await;
+
+    // The lookup fails until the token has expired. That blocks the whole sink, and no destination is blamed.
+    issuer.abort();
+    issuer.await.unwrap_err();
+    fs::remove_file(token_file).unwrap();
+    wait_until("the last token to expire", async || {
+        send_batch(&mut driver).await;
+        driver.blocked_code(None).is_some().then_some(())
+    })
+    .await;
+    write_token(token_file, Duration::from_secs(3600));
+    driver.run_until_settled().await;
+    assert!(driver.returned.is_empty(), "{:?}", driver.returned);
+    assert_delivered_in_order(&rabbit, driver.settled_count()).await;
+
+    // A permission that the token really lacks is reported, and its probes keep the connection.
+    let reconnects = driver.metrics.reconnects.get();
+    driver.push([event("amq.topic", "order", "forbidden", /* ordering key */ None, "")]);
+    driver.run_until("repeated refusals", |driver| driver.returned_count("403") >= 10).await;
+    let refused = driver.returned.iter().find(|returned| returned.code == "403").unwrap();
+    assert!(refused.failure.known_fix().unwrap().contains("token's scopes"), "{refused:?}");
+    // On a starved machine, the connection may still have had one of the short tokens.
+    assert!(driver.metrics.reconnects.get() <= reconnects + 1);
+    driver.stop().await;
+}
+
+/// Sends events until three token lifetimes have passed without a reset.
+async fn outlive_three_tokens_on_one_channel(driver: &mut SinkDriver) {
+    let mut stable_since = Instant::now();
+    while stable_since.elapsed() < TOKEN_LIFETIME * 3 {
+        let resets = driver.resets;
+        send_batch(driver).await;
+        driver.run_until_settled().await;
+        if driver.resets > resets {
+            assert!(driver.resets <= MAX_RESETS, "the token is not renewed");
+            stable_since = Instant::now();
+        }
+    }
+}
+
+/// Sends the next numbered events of one key, and waits until they are delivered or the sink is blocked.
+async fn send_batch(driver: &mut SinkDriver) {
+    let first = driver.settled_count() + driver.unsettled_count();
+    let ordering_key = Some(1);
+    driver.push((first..first + EVENTS_PER_BATCH).map(|number| {
+        let text = number.to_string();
+        event(EXCHANGE, "order", &text, ordering_key, text.clone())
+    }));
+    // This only limits the rate of the traffic.
+    driver.run_for(Duration::from_millis(100)).await;
+    driver
+        .run_until("a batch", |driver| {
+            assert!(driver.returned.is_empty(), "{:?}", driver.returned);
+            driver.unsettled_count() == 0 || driver.blocked_code(None).is_some()
+        })
+        .await;
+}
+
+/// Asserts that the queue has all events in the order of their numbers, apart from duplicates.
+async fn assert_delivered_in_order(rabbit: &Rabbit, event_count: usize) {
+    let mut reader = RabbitReader::new(rabbit, &["order"]).await;
+    let messages = reader.read_to_end().await;
+    let mut numbers: Vec<usize> =
+        messages.iter().map(|message| message.text().parse().unwrap()).collect();
+    let mut seen = HashSet::new();
+    numbers.retain(|number| seen.insert(*number));
+    assert_eq!(numbers, Vec::from_iter(0..event_count));
+}
+
+/// Keeps a fresh token in `file`, as an identity provider's agent would.
+async fn issue_tokens(file: PathBuf) {
+    let mut ticks = interval(Duration::from_millis(250));
+    loop {
+        ticks.tick().await;
+        write_token(&file, TOKEN_LIFETIME);
+    }
+}
+
+/// Atomically replaces `file` with a token that may publish only to [`EXCHANGE`].
+fn write_token(file: &Path, lifetime: Duration) {
+    let expiry = SystemTime::UNIX_EPOCH.elapsed().unwrap() + lifetime;
+    let scope = format!("rabbitmq.write:*/{EXCHANGE}/*");
+    let header = json!({"alg": "HS256", "typ": "JWT", "kid": "k"});
+    let claims =
+        json!({"sub": "relay", "aud": ["rabbitmq"], "exp": expiry.as_secs(), "scope": [scope]});
+    let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SIGNING_KEY), signed.as_bytes());
+
+    let draft = file.with_extension("new");
+    fs::write(&draft, format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))).unwrap();
+    fs::rename(draft, file).unwrap();
+}
