@@ -96,9 +96,13 @@ async fn a_table_that_is_attached_later_has_its_unprocessed_rows_sent(
     fixture.run_sql(REPLACE_WITH_PARTITIONED_TABLE).await;
     let relay = fixture.start_relay().await;
     fixture.insert_event(3).await;
-    expect_first_deliveries(&relay, &[3]).await?;
+    expect_first_deliveries(&relay, &[2, 3]).await?;
+
+    // The relay has drained the old table and no longer reads it, so only the attachment can deliver this row.
+    let late_insert = insert_event_sql("old", 4);
+    fixture.run_sql(&format!("{late_insert}; UPDATE old SET seq = 99 WHERE seq >= 100")).await;
     fixture.run_sql(ATTACH_OLD_TABLE).await;
-    expect_first_deliveries(&relay, &[3, 2]).await?;
+    expect_first_deliveries(&relay, &[2, 3, 4]).await?;
     fixture.clean_until_empty("outbox").await;
     Ok(())
 }
