@@ -55,6 +55,8 @@ pub struct AvroConfig {
     /// Whether a topic that has no subject of its own in the registry uses the *shared schema*, which is the one that the subjects of the
     /// route's other topics have in common.
     pub is_shared: bool,
+    /// Whether events are sent although their subject has an encryption rule, which the relay cannot apply.
+    pub ignores_encryption_rules: bool,
     /// The compiled schemas. Without a local file, this is `None` until they are loaded from the registry.
     pub subjects: Option<Arc<Subjects>>,
 }
@@ -88,6 +90,13 @@ impl AvroConfig {
             && self.framing != Framing::None
             && self.version.is_none()
             && self.file.is_none()
+    }
+
+    /// Whether an encryption rule in the registry holds the events. Only Confluent's API has such rules, and consumers find them
+    /// through the record's schema ID.
+    pub fn enforces_encryption_rules(&self) -> bool {
+        let uses_confluent_api = self.registry.as_ref().is_some_and(|it| it.group.is_none());
+        uses_confluent_api && self.framing != Framing::None && !self.ignores_encryption_rules
     }
 
     /// Decodes Avro `data` to JSON with the topic's schema that has this `id`, or with its first loaded schema if there
@@ -137,8 +146,18 @@ pub(super) fn parse_avro(
     target: &TargetConfig,
     message: &MessageConfig,
 ) -> Result<Vec<AvroConfig>, ConfigError> {
-    let fields =
-        field.map_with_keys(&["registry", "group", "framing", "id_type", "key", "value"])?;
+    let fields = field.map_with_keys(&[
+        "registry",
+        "group",
+        "framing",
+        "id_type",
+        "key",
+        "value",
+        "ignore_encryption_rules",
+    ])?;
+    let ignores_encryption_rules = fields.read("ignore_encryption_rules", |field| {
+        field.choice(&[("true", true), ("false", false)])
+    })?;
     let registry = parse_registry(&fields)?;
     // `topic` is the template of the Kafka topic, or `None` for another kind of destination. `TargetConfig::Topic` also represents HTTP
     // paths and NATS subjects, which are told apart by having no message key.
@@ -209,6 +228,7 @@ pub(super) fn parse_avro(
             framing,
             id_type,
             registry: registry.clone(),
+            ignores_encryption_rules: ignores_encryption_rules.unwrap_or(false),
             is_shared: is_shared.unwrap_or(false),
             subject: part_fields.read("subject", Field::non_empty_text)?.or_else(subject_of_topic),
             version: part_fields.read("version", parse_version)?.flatten(),

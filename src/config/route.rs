@@ -144,10 +144,12 @@ impl RouteConfig {
         self.avro.iter().any(AvroConfig::follows_registry) || uses_latest_json_schema
     }
 
-    /// Returns the JSON and Avro schemas that have been loaded for this route.
+    /// Returns the loaded subjects of the route's `json_schema`, `avro` and `schema`.
     pub fn subjects(&self) -> impl Iterator<Item = &Subjects> {
         let json = self.json_schema.iter().filter_map(|it| it.subjects.as_deref());
-        json.chain(self.avro.iter().filter_map(|it| it.subjects.as_deref()))
+        let avro = self.avro.iter().filter_map(|it| it.subjects.as_deref());
+        let prefix = self.schema.iter().filter_map(|it| it.subjects.as_deref());
+        json.chain(avro).chain(prefix)
     }
 
     /// Returns the destination for dead letters, if the route sends them somewhere instead of only storing them.

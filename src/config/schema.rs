@@ -3,11 +3,14 @@
 //!
 //! A `Field` is one YAML value. Among the entries of a map, `need` returns a required key, and `read` parses an optional one.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::ConfigError;
 use super::alerts::{EndpointConfig, parse_endpoint};
 use super::field::Field;
+use crate::schema::Subjects;
 
 /// A schema in a registry that implements Confluent's API.
 #[derive(Clone, Debug)]
@@ -21,10 +24,23 @@ pub struct SchemaConfig {
     pub message_index: Option<Vec<u32>>,
     /// The bytes to prepend to each payload. They are empty until [`crate::net::registry`] has looked up the ID.
     pub prefix: Bytes,
+    /// Whether events are sent although their subject has an encryption rule, which the relay cannot apply.
+    pub ignores_encryption_rules: bool,
+    /// The subject, whose encryption rules may hold the events. It is `None` until the ID has been looked up.
+    pub subjects: Option<Arc<Subjects>>,
 }
 
 pub(super) fn parse_schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigError> {
-    let fields = field.map_with_keys(&["registry", "subject", "version", "message_index"])?;
+    let fields = field.map_with_keys(&[
+        "registry",
+        "subject",
+        "version",
+        "message_index",
+        "ignore_encryption_rules",
+    ])?;
+    let ignores_encryption_rules = fields.read("ignore_encryption_rules", |field| {
+        field.choice(&[("true", true), ("false", false)])
+    })?;
     let parse_message_index = |field: &Field<'_>| {
         let requirement = "must be the zero-based index of the message in its Protobuf file, as in `2` or `[2, \
              0]`";
@@ -41,6 +57,8 @@ pub(super) fn parse_schema(field: &Field<'_>) -> Result<SchemaConfig, ConfigErro
         version: fields.read("version", parse_version)?.flatten(),
         message_index: fields.read("message_index", parse_message_index)?,
         prefix: Bytes::new(),
+        ignores_encryption_rules: ignores_encryption_rules.unwrap_or(false),
+        subjects: None,
     })
 }
 

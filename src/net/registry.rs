@@ -9,12 +9,14 @@
 //! across a restart, if the configuration names a fixed version of the schema.
 //!
 //! - `context` parses the names of Confluent's schema contexts.
+//! - `rules` reads a version's rules, such as those for encryption.
 //! - `client` sends the requests to a Confluent or Apicurio registry.
 //! - `versions` fetches and compiles the versions of one subject that a route may use.
 //! - `load` does that for all routes before the first event. Its [`avro_by_id`] fetches one schema, to decode a record that has its ID.
 //! - `refresh` polls for new versions and subjects while the relay runs.
 
 mod context;
+mod rules;
 mod client;
 mod versions;
 mod load;
@@ -24,7 +26,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use self::client::RegistryClient;
-pub use self::load::{LoadPurpose, LoadedSchemas, avro_by_id, load};
+pub use self::load::{LoadPurpose, LoadedSchemas, avro_by_id, load, load_prefix_rules};
 pub use self::refresh::{RefreshReport, refresh};
 use crate::config::{RouteConfig, SchemaConfig};
 use crate::primitives::failure::Failure;
@@ -59,6 +61,8 @@ pub async fn resolve_route_schemas(
             "payloads are prefixed with the schema ID"
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
+        let loaded = Box::pin(load_prefix_rules(config, version, purpose)).await?;
+        log_rules(&loaded);
     }
 
     let loaded = load(routes, purpose).await?;
@@ -68,7 +72,17 @@ pub async fn resolve_route_schemas(
     for (topic, failure) in &loaded.unusable {
         tracing::warn!(topic, %failure, "a subject is unusable, so events for its topic would be parked");
     }
+    log_rules(&loaded);
     Ok(loaded)
+}
+
+fn log_rules(loaded: &LoadedSchemas) {
+    for hold in &loaded.holds {
+        tracing::warn!(fix = hold.known_fix().unwrap_or_default(), "{hold}");
+    }
+    for warning in &loaded.rule_warnings {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Fetches the ID, version and type of the schema that a route's `schema` setting names.

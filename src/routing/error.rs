@@ -11,7 +11,8 @@ use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 pub const UNMATCHED_CODE: &str = "unmatched";
 
 /// The error codes of events that may become deliverable when another version of their schema is loaded.
-pub const SCHEMA_CODES: [&str; 3] = ["schema_violation", "no_schema", "validation_limit"];
+pub const SCHEMA_CODES: [&str; 4] =
+    ["schema_violation", "no_schema", "validation_limit", "encryption_rule"];
 
 /// How much of an invalid destination name an error message quotes.
 const MAX_QUOTED_NAME_CHARS: usize = 300;
@@ -207,6 +208,8 @@ fn schema_failure(
             };
             ("schema_violation", Failure::new(FailureClass::Poison, message).fix(fix))
         }
+        // This failure is fixable, so no policy drops the event or makes it a dead letter.
+        RejectionCause::EncryptionRule(failure) => ("encryption_rule", failure.clone()),
         // No version of the schema is loaded, so the event was never checked and may be valid. It must not count as poison,
         // because the relay can be configured to drop poison events or to make them dead letters.
         RejectionCause::NoVersion(reason) => {

@@ -200,7 +200,8 @@ impl Route {
     }
 
     /// Validates the payload against the route's JSON Schema, and encodes `key` and `value` in Avro, as far as the route has
-    /// those schemas. A tombstone is not validated. Avro may add schema IDs to `headers`.
+    /// those schemas. A tombstone is not validated. Avro may add schema IDs to `headers`. This also fails if an encryption rule
+    /// holds the event.
     pub(super) fn apply_schemas(
         &self,
         row: &Row<'_>,
@@ -208,6 +209,15 @@ impl Route {
         [key, value]: [&mut Option<Bytes>; 2],
         headers: &mut Headers,
     ) -> Result<(), RoutingError> {
+        if value.is_some()
+            && let Some(subjects) = &self.schemas.prefix
+        {
+            let any_topic = "";
+            let verdict = subjects.try_versions(any_topic, |_version| Ok(()));
+            verdict
+                .map_err(|rejection| RoutingError::Schema("value", "schema", rejection.into()))?;
+        }
+
         if value.is_some()
             && let Some(subjects) = &self.schemas.json
         {

@@ -21,6 +21,8 @@ use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 pub(super) struct RouteSchemas {
     /// The versions of the JSON Schema that validates the payload.
     pub(super) json: Option<Arc<Subjects>>,
+    /// The subject of the setting `schema`, which accepts every value unless an encryption rule holds it.
+    pub(super) prefix: Option<Arc<Subjects>>,
     pub(super) key: Option<AvroPartEncoder>,
     pub(super) value: Option<AvroPartEncoder>,
 }
@@ -67,7 +69,9 @@ impl RouteSchemas {
                 first_header,
             })
         });
-        Self { json: route.json_schema.as_ref().and_then(|it| it.subjects.clone()), key, value }
+        let json = route.json_schema.as_ref().and_then(|it| it.subjects.clone());
+        let prefix = route.schema.as_ref().and_then(|it| it.subjects.clone());
+        Self { json, prefix, key, value }
     }
 }
 

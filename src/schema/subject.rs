@@ -11,6 +11,9 @@
 //! | A refresh is requested or unanswered | [`URGENT_REFRESH_INTERVAL`] | Waits |
 //! | Timed out, until the next answer | [`URGENT_REFRESH_INTERVAL`] | Does not wait |
 //!
+//! The relay cannot encrypt. While a subject's latest version has an encryption rule, the subject has a *hold*, and rejects every
+//! event, whichever version would accept it. A subject that *enforces rules* is refreshed even if its version is pinned, to notice that.
+//!
 //! This module reads no clock. `docs/schema-reference.md` describes the behavior for users.
 
 use std::sync::Arc;
@@ -25,7 +28,7 @@ use super::version::{SchemaVersion, SchemaVersions, merge_versions, newest_index
 use crate::primitives::failure::{Failure, FailureClass};
 
 /// The time between routine refreshes of a subject in use.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The time between refreshes while events wait, or while the registry does not answer.
 const URGENT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A refresh that has had no response for this long may hang, so another one starts beside it.
@@ -36,7 +39,7 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Subject {
     pub name: String,
-    /// Whether newly registered versions are loaded. If not, the subject is refreshed only until it has a version.
+    /// Whether newly registered versions are loaded. If not, a subject that has a version is refreshed only to enforce rules.
     follows_new_versions: bool,
     /// The sequence number of the subject's last use, for least-recently-used eviction. It is 0 until the first use.
     pub(super) last_use: AtomicU64,
@@ -62,9 +65,48 @@ struct SubjectState {
     has_timed_out: bool,
     /// The read time of the newest event that has requested a refresh.
     requested_at: Option<Instant>,
+    rule_enforcement: RuleEnforcement,
+    /// Why all events are held, if the latest version has an encryption rule.
+    hold: Option<Failure>,
+    /// When the refresh that last determined `hold` started.
+    hold_checked_at: Option<Instant>,
+}
+
+/// How encryption rules affect a subject's events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RuleEnforcement {
+    /// The rules hold nothing, because the route ignores them, or because a command only inspects events.
+    #[default]
+    Off,
+    On,
+    /// The known rules may be outdated, so events wait until the first refresh is answered or times out.
+    AfterRefresh,
 }
 
 impl SubjectState {
+    /// Returns the reason if the subject's rules allow no version to be tried.
+    fn rejection_by_rules(&self) -> Option<RejectionCause> {
+        if self.rule_enforcement == RuleEnforcement::Off {
+            return None;
+        }
+        let primary = self.versions.first()?;
+        if let Some(hold) = &self.hold {
+            return Some(RejectionCause::EncryptionRule(hold.clone()));
+        }
+        if self.versions.iter().all(|version| version.encryption_failure.is_some()) {
+            return primary.encryption_failure.clone().map(RejectionCause::EncryptionRule);
+        }
+        if self.awaits_rule_check() && !self.has_timed_out {
+            let failure = Failure::transient("the subject's rules have not been checked yet");
+            return Some(RejectionCause::NoVersion(failure));
+        }
+        None
+    }
+
+    fn awaits_rule_check(&self) -> bool {
+        self.rule_enforcement == RuleEnforcement::AfterRefresh && self.checked_at.is_none()
+    }
+
     /// Returns whether an event needs a refresh that has not been answered yet. A subject without versions counts as requested
     /// until its first answer, because no event can use it.
     fn is_refresh_requested(&self) -> bool {
@@ -72,7 +114,9 @@ impl SubjectState {
             Some(checked_at) => {
                 self.requested_at.is_some_and(|requested_at| requested_at >= checked_at)
             }
-            None => self.requested_at.is_some() || self.versions.is_empty(),
+            None => {
+                self.requested_at.is_some() || self.versions.is_empty() || self.awaits_rule_check()
+            }
         }
     }
 }
@@ -92,6 +136,8 @@ pub enum RejectionCause {
     Violation(Violation),
     /// The subject has no usable version, for this reason.
     NoVersion(Failure),
+    /// The event would have to be encrypted.
+    EncryptionRule(Failure),
 }
 
 /// Lets a rejected event request a refresh, and tells whether the event must wait for it.
@@ -131,7 +177,8 @@ impl Subject {
     ) -> Arc<Self> {
         let versions = loaded.clone().unwrap_or_default();
         let failure = loaded.err();
-        let state = SubjectState { versions, failure, ..SubjectState::default() }.into();
+        let hold = versions.first().and_then(|primary| primary.initial_hold.clone());
+        let state = SubjectState { versions, failure, hold, ..SubjectState::default() }.into();
         Arc::new(Self { name, follows_new_versions, last_use: AtomicU64::new(0), state })
     }
 
@@ -139,19 +186,51 @@ impl Subject {
         Arc::clone(&self.state.lock().versions)
     }
 
+    /// Starts to enforce encryption rules, unless the subject already does.
+    pub(super) fn enforce_rules(&self, enforcement: RuleEnforcement) {
+        let mut state = self.state.lock();
+        if state.rule_enforcement == RuleEnforcement::Off {
+            state.rule_enforcement = enforcement;
+        }
+    }
+
+    /// Records the hold that the refresh that began at `started_at` has found, unless a later one has reported first. Returns whether
+    /// this has released a hold.
+    pub(super) fn update_hold(&self, started_at: Instant, hold: Option<Failure>) -> bool {
+        let mut state = self.state.lock();
+        if state.hold_checked_at.is_some_and(|checked_at| checked_at > started_at) {
+            return false;
+        }
+        let is_released = state.hold.is_some() && hold.is_none();
+        state.hold = hold;
+        state.hold_checked_at = Some(started_at);
+        is_released
+    }
+
     /// Calls `apply`, which encodes or validates an event, with each version in order, and returns its first success.
     pub(super) fn try_versions<T>(
         self: &Arc<Self>,
         mut apply: impl FnMut(&SchemaVersion) -> Result<T, Violation>,
     ) -> Result<T, Rejection> {
-        let (versions, checked_at, has_timed_out) = {
-            let state = self.state.lock();
-            (Arc::clone(&state.versions), state.checked_at, state.has_timed_out)
-        };
+        let state = self.state.lock();
+        let SubjectState { checked_at, has_timed_out, rule_enforcement, .. } = *state;
+        let verdict =
+            || ProvisionalVerdict { subject: Arc::clone(self), checked_at, has_timed_out };
+        if let Some(cause) = state.rejection_by_rules() {
+            return Err(Rejection { cause, provisional: Some(verdict()) });
+        }
+        let versions = Arc::clone(&state.versions);
+        drop(state);
 
+        let enforces_rules = rule_enforcement != RuleEnforcement::Off;
+        let mut encryption_failure: Option<&Failure> = None;
         let mut reported: Option<Violation> = None;
         for (index, version) in versions.iter().enumerate() {
             match apply(version) {
+                // The latest version has no encryption rule, but consumers would still apply this version's.
+                Ok(_) if enforces_rules && version.encryption_failure.is_some() => {
+                    encryption_failure = version.encryption_failure.as_ref();
+                }
                 Ok(accepted) => return Ok(accepted),
                 // An inconclusive violation means that validation reached its work limit, so the event may be valid. It
                 // is never replaced with a definite violation, for which the route might discard the event.
@@ -163,6 +242,11 @@ impl Subject {
             }
         }
 
+        if let Some(failure) = encryption_failure {
+            let cause = RejectionCause::EncryptionRule(failure.clone());
+            return Err(Rejection { cause, provisional: Some(verdict()) });
+        }
+
         let (cause, is_provisional) = match reported {
             Some(violation) => {
                 let is_provisional = self.follows_new_versions && !violation.is_inconclusive;
@@ -171,8 +255,6 @@ impl Subject {
             // The subject has no version at all. That is always provisional, because a refresh may load the first one.
             None => (RejectionCause::NoVersion(self.no_version_failure()), true),
         };
-        let verdict =
-            || ProvisionalVerdict { subject: Arc::clone(self), checked_at, has_timed_out };
         Err(Rejection { cause, provisional: is_provisional.then(verdict) })
     }
 
@@ -206,7 +288,9 @@ impl Subject {
             state.started_at.unwrap_or(loaded_at) + REFRESH_INTERVAL
         };
 
-        let may_change = self.follows_new_versions || state.versions.is_empty();
+        let may_change = self.follows_new_versions
+            || state.versions.is_empty()
+            || state.rule_enforcement != RuleEnforcement::Off;
         // A running refresh prevents another only while it shows signs of life: it has just started, or just had a response.
         let is_recent = |time: Instant| now < time + HEDGE_DELAY;
         let has_live_refresh = state.is_refreshing
@@ -254,7 +338,11 @@ impl Subject {
         }
         state.progress_at = None;
         state.failure = added.as_ref().err().cloned();
-        state.versions = merge_versions(&state.versions, added.unwrap_or_default());
+        let added = added.unwrap_or_default();
+        if let Some(hold) = added.first().and_then(|primary| primary.initial_hold.clone()) {
+            state.hold = Some(hold);
+        }
+        state.versions = merge_versions(&state.versions, added);
         if is_answer {
             state.checked_at = Some(started_at);
             state.unanswered_since = None;

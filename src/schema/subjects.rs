@@ -1,4 +1,4 @@
-//! Holds the schema registry subjects of one schema setting of a route: `avro.key`, `avro.value` or `json_schema`.
+//! Holds the schema registry subjects of one schema setting of a route: `avro.key`, `avro.value`, `json_schema` or `schema`.
 //!
 //! A setting has either a single subject, or one for each topic. The router tries a subject's versions on each event.
 //! An event that no version accepts waits for a *refresh*, in which a background task asks the registry for new
@@ -9,13 +9,13 @@
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::subject::{Rejection, Subject};
+use super::subject::{REFRESH_INTERVAL, Rejection, RuleEnforcement, Subject};
 use super::version::{SchemaVersion, SchemaVersions};
 use super::{RecordPart, Violation};
 use crate::primitives::failure::Failure;
@@ -31,6 +31,10 @@ pub struct Subjects {
     changes: Mutex<SchemaChanges>,
     /// How often a fallback version, one older than the latest at startup, has accepted an event.
     fallback_count: AtomicU64,
+    /// When the subjects' encryption rules were preloaded, or `None` if they are not enforced.
+    rules_loaded_at: Option<Instant>,
+    /// Whether the preloaded rules are too old to rely on. Unused subjects are not refreshed, so their first events then wait for a refresh.
+    have_rules_expired: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -58,7 +62,7 @@ struct TopicSubjects {
 pub struct SchemaChanges {
     /// Whether the waiting events should be routed again, because a refresh has succeeded, failed permanently or timed out.
     pub should_retry_waiting: bool,
-    /// The topics that have gained a version. `None` stands for all topics of the route.
+    /// The topics that have gained a version, or that an encryption rule no longer holds. `None` stands for all topics of the route.
     pub topics_with_new_versions: Vec<Option<String>>,
 }
 
@@ -101,6 +105,29 @@ impl Subjects {
             lookup_count: AtomicU64::new(0),
             changes: Mutex::default(),
             fallback_count: AtomicU64::new(0),
+            rules_loaded_at: None,
+            have_rules_expired: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes encryption rules hold events. `loaded_at` is when the subjects were loaded.
+    pub fn enforcing_rules(self, loaded_at: Instant) -> Self {
+        Self { rules_loaded_at: Some(loaded_at), ..self }
+    }
+
+    pub fn enforces_rules(&self) -> bool {
+        self.rules_loaded_at.is_some()
+    }
+
+    /// Stops relying on the preloaded rules once they are as old as the interval between refreshes.
+    pub fn expire_preloaded_rules(&self, now: Instant) {
+        if self.rules_loaded_at.is_none_or(|loaded_at| now < loaded_at + REFRESH_INTERVAL) {
+            return;
+        }
+        self.have_rules_expired.store(true, Ordering::Relaxed);
+        // Refreshing a single subject is cheap, and saves its first event the wait.
+        if let SubjectsKind::Single(subject) = &self.kind {
+            self.record_use(subject);
         }
     }
 
@@ -110,10 +137,22 @@ impl Subjects {
             SubjectsKind::Single(subject) => Arc::clone(subject),
             SubjectsKind::ByTopic(topics) => topics.get_or_add(topic),
         };
+        self.record_use(&subject);
+        subject
+    }
+
+    fn record_use(&self, subject: &Subject) {
+        if self.enforces_rules() && subject.last_use.load(Ordering::Acquire) == 0 {
+            let enforcement = if self.have_rules_expired.load(Ordering::Relaxed) {
+                RuleEnforcement::AfterRefresh
+            } else {
+                RuleEnforcement::On
+            };
+            subject.enforce_rules(enforcement);
+        }
         // The numbers begin at 1, because a `last_use` of 0 means that a subject is unused.
         let lookup_number = self.lookup_count.fetch_add(1, Ordering::Relaxed) + 1;
-        subject.last_use.store(lookup_number, Ordering::Relaxed);
-        subject
+        subject.last_use.store(lookup_number, Ordering::Release);
     }
 
     /// Calls `apply`, which encodes or validates an event, with each version of the topic's subject in order, and
@@ -125,7 +164,7 @@ impl Subjects {
     ) -> Result<T, Rejection> {
         self.of_topic(topic).try_versions(|version| {
             let result = apply(version);
-            if result.is_ok() && version.is_fallback {
+            if result.is_ok() && version.is_fallback && version.encryption_failure.is_none() {
                 self.fallback_count.fetch_add(1, Ordering::Relaxed);
             }
             result
@@ -155,6 +194,23 @@ impl Subjects {
         let has_new_versions = added.as_ref().is_ok_and(|it| !it.is_empty());
         // This is false after a transient failure, and if a later refresh has already superseded this result.
         let registry_has_answered = subject.end_refresh(started_at, added);
+        if has_new_versions {
+            self.retry_rejected_events(subject);
+        }
+        if registry_has_answered {
+            self.changes.lock().should_retry_waiting = true;
+        }
+    }
+
+    /// Records whether the refresh that began at `started_at` has found an encryption rule that holds the events of `subject`.
+    pub fn update_hold(&self, subject: &Subject, started_at: Instant, hold: Option<Failure>) {
+        let is_released = subject.update_hold(started_at, hold);
+        if is_released {
+            self.retry_rejected_events(subject);
+        }
+    }
+
+    fn retry_rejected_events(&self, subject: &Subject) {
         let topic = match &self.kind {
             SubjectsKind::Single(_) => None,
             SubjectsKind::ByTopic(topics) => {
@@ -162,10 +218,7 @@ impl Subjects {
             }
         };
         let mut changes = self.changes.lock();
-        if registry_has_answered {
-            changes.should_retry_waiting = true;
-        }
-        if has_new_versions && !changes.topics_with_new_versions.contains(&topic) {
+        if !changes.topics_with_new_versions.contains(&topic) {
             changes.topics_with_new_versions.push(topic);
         }
     }

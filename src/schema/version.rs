@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{AvroSchema, Framing, JsonSchema};
+use crate::primitives::failure::Failure;
 
 /// How many versions a subject keeps besides its primary version.
 pub const MAX_OTHER_VERSIONS: usize = 5;
@@ -17,6 +18,8 @@ pub const MAX_OTHER_VERSIONS: usize = 5;
 pub enum Schema {
     Avro(Arc<AvroSchema>),
     Json(Arc<JsonSchema>),
+    /// A schema that is not compiled, because the application encodes the payloads.
+    Opaque,
 }
 
 #[derive(Clone, Debug)]
@@ -37,6 +40,12 @@ pub struct SchemaVersion {
     /// Whether this version is older than the primary version. Such a version is loaded for events that still have an old format,
     /// but only if the latest version is backward or forward compatible with it.
     pub is_fallback: bool,
+    /// Why no event may carry this version's ID, if it has an encryption rule that the route does not ignore.
+    pub encryption_failure: Option<Failure>,
+    /// The `encryption_failure` of the subject's latest version at the first load. It is set only on the primary version.
+    pub initial_hold: Option<Failure>,
+    /// The names of the version's rules that the relay does not apply, and that only cause a warning.
+    pub unapplied_rules: Vec<String>,
 }
 
 /// A subject's versions in the order in which they are tried: the primary version, and then the others, newest first.
@@ -56,6 +65,9 @@ impl SchemaVersion {
             prefix,
             headers,
             is_fallback: false,
+            encryption_failure: None,
+            initial_hold: None,
+            unapplied_rules: Vec::new(),
         }
     }
 

@@ -72,9 +72,10 @@ routes:
       subject: a
       version: 1
       message_index: [0]
+      ignore_encryption_rules: true
   - match: {example: e}
     avro:
-      {registry: "http://127.0.0.1/apis/registry/v2", group: a, framing: apicurio, id_type: content, key: &subject {shared: true, subject: a, version: 1}, value: *subject}
+      {registry: "http://127.0.0.1/apis/registry/v2", group: a, framing: apicurio, id_type: content, ignore_encryption_rules: true, key: &subject {shared: true, subject: a, version: 1}, value: *subject}
     json_schema: {registry: "http://127.0.0.1/apis/registry/v2", group: a, subject: a, version: 1}
     trace_context: {column: a, optional: true}
     converters: {raw_bytes: [key]}

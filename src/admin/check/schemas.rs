@@ -26,7 +26,8 @@ pub(super) async fn check(
     let mut findings: Vec<_> =
         match Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await {
             Ok(loaded) => {
-                loaded.versions.into_iter().map(|version| Finding::ok(SUBJECT, version)).collect()
+                let versions = loaded.versions.iter().map(|version| Finding::ok(SUBJECT, version));
+                versions.chain(rule_findings(&loaded)).collect()
             }
             Err(failure) => return vec![Finding::from_failure(SUBJECT, &failure)],
         };
@@ -43,6 +44,13 @@ pub(super) async fn check(
         None => {}
     }
     findings
+}
+
+/// Reports the rules of the loaded subjects, which the relay cannot apply.
+pub(super) fn rule_findings(loaded: &registry::LoadedSchemas) -> Vec<Finding> {
+    let holds = loaded.holds.iter().map(|hold| Finding::from_failure(SUBJECT, hold));
+    let warnings = loaded.rule_warnings.iter().map(|warning| Finding::warning(SUBJECT, warning));
+    holds.chain(warnings).collect()
 }
 
 /// Routes the rows, which validates them. Returns a count of those that passed, and a warning for each kind of violation.

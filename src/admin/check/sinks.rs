@@ -33,7 +33,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     let probes = probe_sinks(config).await?;
     let mut findings = super::check_routes(config, &sample.shapes);
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
-        findings.push(check_registry_schema(schema).await);
+        findings.extend(Box::pin(check_registry_schema(schema)).await);
     }
     findings.extend(super::schemas::check(config, sample.recent).await);
 
@@ -96,13 +96,31 @@ fn destinations_of_sink(all: &[(usize, Destination)], sink_index: usize) -> Vec<
     of_sink.map(|(_, destination)| destination.clone()).collect()
 }
 
-/// Looks up a route's schema in its registry, and reports its version and ID.
-async fn check_registry_schema(config: &SchemaConfig) -> Finding {
+/// Looks up a route's schema in its registry, and reports its version, ID and rules.
+async fn check_registry_schema(config: &SchemaConfig) -> Vec<Finding> {
     let subject = format!("schema registry `{}`", config.registry.address);
     let schema = match registry::fetch_schema_metadata(config).await {
         Ok(schema) => schema,
-        Err(failure) => return Finding::from_failure(subject, &failure),
+        Err(failure) => return vec![Finding::from_failure(subject, &failure)],
     };
+    let mut findings = vec![schema_version_finding(&subject, config, &schema)];
+
+    // Loading stores the rules in the setting, so it needs a copy.
+    let mut config = config.clone();
+    match registry::load_prefix_rules(&mut config, schema.version, registry::LoadPurpose::Command)
+        .await
+    {
+        Ok(loaded) => findings.extend(super::schemas::rule_findings(&loaded)),
+        Err(failure) => findings.push(Finding::from_failure(subject, &failure)),
+    }
+    findings
+}
+
+fn schema_version_finding(
+    subject: &str,
+    config: &SchemaConfig,
+    schema: &registry::Schema,
+) -> Finding {
     let message = format!(
         "version {} of subject `{}` has schema ID {}",
         schema.version, config.subject, schema.id

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::context::{qualifier_of_subject, relative_to_url};
+use super::rules::RuleSet;
 use crate::config::{EndpointConfig, RegistryConfig};
 use crate::net::http_client::{HttpError, Peer, encode_url_component, is_temporary};
 use crate::primitives::failure::Failure;
@@ -45,6 +46,8 @@ pub(super) struct RegisteredSchema {
     pub(super) kind: Option<String>,
     schema: String,
     references: Option<Vec<SchemaReference>>,
+    #[serde(rename = "ruleSet")]
+    pub(super) rule_set: Option<RuleSet>,
     /// The subject in which the registry has found the version.
     subject: Option<String>,
     /// The qualifier of the version's schema context, such as `:.prod:`. It is empty if neither the request nor the response has one.

@@ -15,11 +15,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use super::client::RegistryClient;
 use super::versions::VersionSource;
 use crate::config::{
-    AvroConfig, RegistryConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText,
+    AvroConfig, RegistryConfig, RouteConfig, SchemaConfig, TargetConfig, TemplatePart, TemplateText,
 };
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
@@ -46,6 +47,11 @@ pub struct LoadedSchemas {
     pub versions: BTreeSet<String>,
     /// The topics whose subject matches a template but cannot be used.
     pub unusable: Vec<(String, Failure)>,
+    /// The encryption rules that hold the events of a subject that a route names.
+    pub holds: Vec<Failure>,
+    /// The warnings about rules that the relay does not apply. They include the encryption rules of subjects that only match a template,
+    /// because those may belong to other applications.
+    pub rule_warnings: BTreeSet<String>,
 }
 
 /// Fetches and compiles the routes' schemas, and stores them in the `subjects` field of each schema setting.
@@ -73,6 +79,19 @@ pub async fn load(
     Ok(loader.loaded)
 }
 
+/// Loads the rules for a `schema` setting whose payloads get the ID of `version`, and stores them in its `subjects`.
+pub async fn load_prefix_rules(
+    config: &mut SchemaConfig,
+    version: u32,
+    purpose: LoadPurpose,
+) -> Result<LoadedSchemas, Failure> {
+    let mut loader = SchemaLoader { purpose, loaded: LoadedSchemas::default() };
+    let source = VersionSource::prefix(config, Some(version));
+    let subjects = loader.load_single_subject(source, &config.subject).await?;
+    config.subjects = Some(subjects.into());
+    Ok(loader.loaded)
+}
+
 /// Fetches and compiles the Avro schema with this ID, in order to decode a record that carries the ID.
 /// `id_type` says which of its two kinds of ID an Apicurio registry should look up. `subject` is the route's subject, if it has a
 /// fixed one, and may name the schema context to which the ID belongs.
@@ -93,6 +112,24 @@ pub(super) fn describe_version(
     format!("version {number} of subject `{subject}` has schema ID {id}")
 }
 
+/// Returns a warning if the version has rules that neither are applied nor hold events.
+pub(super) fn describe_unapplied_rules(version: &SchemaVersion) -> Option<String> {
+    let SchemaVersion { subject, number, unapplied_rules, .. } = version;
+    if unapplied_rules.is_empty() {
+        return None;
+    }
+    let names = unapplied_rules.join("`, `");
+    Some(format!(
+        "version {number} of subject `{subject}` has rules that the relay does not apply: `{names}`"
+    ))
+}
+
+/// Returns the reason if an encryption rule holds the events of a subject that has just been loaded.
+fn hold_of(versions: &[SchemaVersion]) -> Option<&Failure> {
+    let primary = versions.first()?;
+    primary.initial_hold.as_ref().or(primary.encryption_failure.as_ref())
+}
+
 struct SchemaLoader {
     purpose: LoadPurpose,
     loaded: LoadedSchemas,
@@ -104,9 +141,27 @@ impl SchemaLoader {
         source: VersionSource<'_>,
         subject: &str,
     ) -> Result<Subjects, Failure> {
+        let started_at = Instant::now();
         let versions = self.fetch_versions(source, subject).await?;
         self.add_to_summary(source, &versions);
-        Ok(Subjects::single(subject, versions, source.follows_new_versions()))
+        self.loaded.holds.extend(hold_of(&versions).cloned());
+        let subjects = Subjects::single(subject, versions, source.follows_new_versions());
+        Ok(self.with_rule_enforcement(source, subjects, started_at))
+    }
+
+    /// Makes encryption rules hold a relay's events. A command sends nothing, and `verify` must still find the records that were
+    /// delivered before a rule was added.
+    fn with_rule_enforcement(
+        &self,
+        source: VersionSource<'_>,
+        subjects: Subjects,
+        loaded_at: Instant,
+    ) -> Subjects {
+        if self.purpose != LoadPurpose::Command && source.enforces_encryption_rules() {
+            subjects.enforcing_rules(loaded_at)
+        } else {
+            subjects
+        }
     }
 
     /// Loads the subject of every topic that `target` may produce.
@@ -119,6 +174,7 @@ impl SchemaLoader {
         config: &AvroConfig,
         target: &TargetConfig,
     ) -> Result<Subjects, Failure> {
+        let started_at = Instant::now();
         let subjects = source.client.list_subjects().await?;
         // The listing has shown that the URL is a registry's. From now on, an unexpected response is therefore classified as a transient
         // outage, rather than as a wrong URL.
@@ -169,7 +225,10 @@ impl SchemaLoader {
                     Err(failure) => {
                         self.loaded.unusable.push(((*topic).to_owned(), failure.clone()));
                     }
-                    Ok(versions) => self.add_to_summary(source, versions),
+                    Ok(versions) => {
+                        self.add_to_summary(source, versions);
+                        self.loaded.rule_warnings.extend(hold_of(versions).map(Failure::to_string));
+                    }
                 }
                 preloaded.push(((*topic).to_owned(), versions));
             }
@@ -180,7 +239,9 @@ impl SchemaLoader {
             Some(versions) if config.is_shared => versions,
             _ => SchemaVersions::default(),
         };
-        Ok(Subjects::by_topic(config.part, preloaded, shared, source.follows_new_versions()))
+        let subjects =
+            Subjects::by_topic(config.part, preloaded, shared, source.follows_new_versions());
+        Ok(self.with_rule_enforcement(source, subjects, started_at))
     }
 
     async fn fetch_versions(
@@ -198,12 +259,15 @@ impl SchemaLoader {
             if source.follows_new_versions() { "; later versions load automatically" } else { "" };
         if let Some(primary) = versions.first() {
             self.loaded.versions.insert(describe_version(primary) + note);
+            self.loaded.rule_warnings.extend(describe_unapplied_rules(primary));
         }
     }
 }
 
 /// If the primary versions of all usable subjects have the same schema, returns the versions of the subject with the
 /// lowest schema ID. `subjects` pairs each topic with the result of loading its subject.
+///
+/// A subject with an encryption rule takes precedence, so that sharing its schema does not evade the rule.
 fn common_versions(
     subjects: &[(String, Result<SchemaVersions, Failure>)],
 ) -> Option<SchemaVersions> {
@@ -214,8 +278,9 @@ fn common_versions(
             Some((primary, versions))
         })
     };
-    let (lowest_id_primary, versions) = usable().min_by_key(|(primary, _)| primary.id)?;
-    let have_same_schema = usable().all(|(primary, _)| primary.avro() == lowest_id_primary.avro());
+    let (selected, versions) =
+        usable().min_by_key(|(primary, versions)| (hold_of(versions).is_none(), primary.id))?;
+    let have_same_schema = usable().all(|(primary, _)| primary.avro() == selected.avro());
     have_same_schema.then(|| Arc::clone(versions))
 }
 

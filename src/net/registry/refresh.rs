@@ -3,7 +3,7 @@
 //! The supervisor runs [`refresh`] as a background task. Each [`Subject`] decides when its refresh is due, and this
 //! module makes the requests at a limited rate.
 //!
-//! A route has up to three schema settings: `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches
+//! A route has these schema settings: `schema`, `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches
 //! versions from the registry, and a [`Subjects`] collection, which holds the versions that are loaded. An event that no loaded version
 //! accepts waits for a refresh of its subject before it is rejected, because a newer version may accept it.
 
@@ -13,9 +13,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tracing::info;
+use tracing::{info, warn};
 
-use super::load::describe_version;
+use super::load::{describe_unapplied_rules, describe_version};
 use super::versions::VersionSource;
 use crate::config::RouteConfig;
 use crate::primitives::failure::Failure;
@@ -55,6 +55,7 @@ pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshRe
         let mut report = RefreshReport::default();
         for &(source, subjects) in &sources {
             report.fallbacks += subjects.take_fallback_count();
+            subjects.expire_preloaded_rules(now);
             for subject in subjects.in_use() {
                 // Events may be waiting for this subject's refresh. If the registry has not answered in time, this ends their wait.
                 subjects.check_timeout(&subject, now);
@@ -90,11 +91,16 @@ async fn refresh_subject(
 ) {
     // A refresh can take several requests, and each fetched version restarts the subject's timeout.
     let source = source.reporting_progress_to(&subject);
-    let added = Box::pin(source.fetch_new_versions(&subject.name, &subject.versions())).await;
+    let update_hold = |hold| subjects.update_hold(&subject, started_at, hold);
+    let added =
+        Box::pin(source.fetch_new_versions(&subject.name, &subject.versions(), update_hold)).await;
     if let Ok(versions) = &added {
         // A fallback is not new: it is an earlier version that was loaded because it is compatible with the latest one.
         for version in versions.iter().filter(|version| !version.is_fallback) {
             info!(version = describe_version(version), "loaded a new schema version");
+            if let Some(warning) = describe_unapplied_rules(version) {
+                warn!("{warning}");
+            }
         }
     }
     subjects.end_refresh(&subject, started_at, added);

@@ -7,7 +7,7 @@
 use tokio::time::Instant;
 
 use super::client::{RegisteredSchema, RegistryClient};
-use crate::config::{AvroConfig, JsonSchemaConfig, RouteConfig};
+use crate::config::{AvroConfig, JsonSchemaConfig, RouteConfig, SchemaConfig};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::schema::{
     AvroSchema, Framing, IdType, JsonSchema, MAX_OTHER_VERSIONS, Schema, SchemaVersion, Subject,
@@ -20,7 +20,7 @@ const MAX_VERSIONS_COMPARED_WITH_FILE: usize = 20;
 /// Selects the latest version of a subject.
 const LATEST: Option<u32> = None;
 
-/// Fetches versions for one schema setting of a route: `avro.key`, `avro.value` or `json_schema`.
+/// Fetches versions for one schema setting of a route: `avro.key`, `avro.value`, `json_schema` or `schema`.
 #[derive(Clone, Copy)]
 pub(super) struct VersionSource<'a> {
     pub(super) client: RegistryClient<'a>,
@@ -36,6 +36,8 @@ pub(super) struct VersionSource<'a> {
 enum SchemaKind<'a> {
     Avro(&'a AvroConfig),
     Json(&'a JsonSchemaConfig),
+    /// The setting `schema`, which only prefixes payloads with an ID.
+    Prefix(&'a SchemaConfig),
 }
 
 impl<'a> VersionSource<'a> {
@@ -63,6 +65,12 @@ impl<'a> VersionSource<'a> {
         })
     }
 
+    /// Returns the source for a `schema` setting, whose payloads get the ID of `version`.
+    pub(super) fn prefix(config: &'a SchemaConfig, version: Option<u32>) -> Self {
+        let client = RegistryClient::confluent(&config.registry);
+        Self { client, kind: SchemaKind::Prefix(config), version, subject_in_refresh: None }
+    }
+
     /// Returns the source and the loaded subjects of each schema setting of `route` that uses a registry.
     pub(super) fn all_of_route(
         route: &'a RouteConfig,
@@ -75,7 +83,11 @@ impl<'a> VersionSource<'a> {
             .avro
             .iter()
             .filter_map(|config| Self::avro(config).zip(config.subjects.as_deref()));
-        json.chain(avro)
+        let prefix = route.schema.iter().filter_map(|config| {
+            let subjects = config.subjects.as_deref()?;
+            Some((Self::prefix(config, config.version), subjects))
+        });
+        json.chain(avro).chain(prefix)
     }
 
     /// Returns a source that treats unexpected responses as an outage, because the URL is known to be a registry's.
@@ -93,7 +105,52 @@ impl<'a> VersionSource<'a> {
         match self.kind {
             SchemaKind::Avro(config) => config.loads_new_versions(),
             SchemaKind::Json(_) => self.version.is_none(),
+            SchemaKind::Prefix(_) => false,
         }
+    }
+
+    /// Returns whether an encryption rule holds the route's events. `json_schema` writes no schema ID, so it never does.
+    pub(super) fn enforces_encryption_rules(self) -> bool {
+        match self.kind {
+            SchemaKind::Avro(config) => config.enforces_encryption_rules(),
+            SchemaKind::Json(_) => false,
+            SchemaKind::Prefix(config) => !config.ignores_encryption_rules,
+        }
+    }
+
+    /// Returns the reason to hold events, if `found` has an encryption rule that the route enforces.
+    fn encryption_failure(self, subject: &str, found: &RegisteredSchema) -> Option<Failure> {
+        if !self.enforces_encryption_rules() {
+            return None;
+        }
+        let rule = found.rule_set.as_ref()?.encryption_rule()?;
+        let version = &found.version;
+        let setting = if let SchemaKind::Avro(_) = self.kind { "avro" } else { "schema" };
+        let message = format!(
+            "version {version} of subject `{subject}` has the encryption rule `{rule}`, which the relay cannot apply, so events are held"
+        );
+        let fix = format!(
+            "to send them without encrypting, set `ignore_encryption_rules: true` in the route's `{setting}`"
+        );
+        Some(Failure::fixable(message).fix(fix))
+    }
+
+    /// Returns the names of the rules of `found` that only cause a warning.
+    fn unapplied_rules(self, found: &RegisteredSchema) -> Vec<String> {
+        let Some(rules) = &found.rule_set else { return Vec::new() };
+        let mut names = Vec::from_iter(rules.other_write_rules().map(str::to_owned));
+        // An encryption rule cannot hold a route that writes no schema ID.
+        let warns_of_encryption = match self.kind {
+            SchemaKind::Avro(config) => {
+                config.framing == Framing::None && !config.ignores_encryption_rules
+            }
+            SchemaKind::Json(_) => true,
+            SchemaKind::Prefix(_) => false,
+        };
+        if warns_of_encryption {
+            names.extend(rules.encryption_rule().map(str::to_owned));
+        }
+        names
     }
 
     /// Loads a subject for the first time. Returns the primary version, followed by its fallbacks if `with_fallbacks`
@@ -103,7 +160,14 @@ impl<'a> VersionSource<'a> {
         subject: &str,
         with_fallbacks: bool,
     ) -> Result<Vec<SchemaVersion>, Failure> {
-        let primary = self.fetch(subject, self.version).await?;
+        let mut primary = self.fetch(subject, self.version).await?;
+        primary.initial_hold = if self.version.is_some() && self.enforces_encryption_rules() {
+            let latest = self.client.fetch_schema(subject, LATEST).await?;
+            self.encryption_failure(subject, &latest)
+        } else {
+            primary.encryption_failure.clone()
+        };
+
         let SchemaKind::Avro(config) = self.kind else { return Ok(vec![primary]) };
         if let Some(file) = &config.file {
             return Ok(vec![self.find_version_matching_file(file, config, primary).await?]);
@@ -117,10 +181,14 @@ impl<'a> VersionSource<'a> {
     }
 
     /// Fetches the versions that were registered after the `known` ones, newest first.
+    ///
+    /// If any are known, `update_hold` first receives the reason to hold the events, or `None`. An encryption rule thus takes effect even if
+    /// its version is unusable, or if a later request fails.
     pub(super) async fn fetch_new_versions(
         self,
         subject: &str,
         known: &[SchemaVersion],
+        update_hold: impl FnOnce(Option<Failure>),
     ) -> Result<Vec<SchemaVersion>, Failure> {
         let Some(primary) = known.first() else {
             let with_fallbacks = true;
@@ -136,8 +204,10 @@ impl<'a> VersionSource<'a> {
             ),
             latest => (subject, latest?),
         };
+        update_hold(self.encryption_failure(subject, &latest));
+
         let is_known = |id| known.iter().any(|version| version.id == id);
-        if is_known(latest.id) {
+        if !self.follows_new_versions() || is_known(latest.id) {
             return Ok(Vec::new());
         }
 
@@ -236,7 +306,7 @@ impl<'a> VersionSource<'a> {
                 if let Some(earlier) = earlier
                     && earlier.avro() == Some(file)
                 {
-                    return Ok(earlier);
+                    return Ok(SchemaVersion { initial_hold: candidate.initial_hold, ..earlier });
                 }
             }
         }
@@ -283,6 +353,8 @@ impl<'a> VersionSource<'a> {
         let id = found.id;
         let context = found.context.clone();
         let number = found.version.clone();
+        let encryption_failure = self.encryption_failure(subject, &found);
+        let unapplied_rules = self.unapplied_rules(&found);
         // The framing is the way a record carries its schema ID.
         let (schema, framing) = match (self.kind, found.kind.as_deref().unwrap_or("AVRO")) {
             (SchemaKind::Avro(config), "AVRO") => {
@@ -295,6 +367,7 @@ impl<'a> VersionSource<'a> {
                 let schema = self.client.compile(subject, found, compile).await?;
                 (Schema::Json(schema.into()), Framing::None)
             }
+            (SchemaKind::Prefix(_), _) => (Schema::Opaque, Framing::None),
             (kind, actual) => {
                 let wanted = if let SchemaKind::Avro(_) = kind { "AVRO" } else { "JSON" };
                 let message =
@@ -306,6 +379,8 @@ impl<'a> VersionSource<'a> {
             subject: subject.to_owned(),
             context,
             number,
+            encryption_failure,
+            unapplied_rules,
             ..SchemaVersion::new(schema, id, framing)
         })
     }

@@ -10,10 +10,11 @@ use super::Relay;
 use crate::config::RouteConfig;
 use crate::net::registry::{self, RefreshReport};
 use crate::relay::report::state::StaleSchemas;
+use crate::schema::Subjects;
 
 impl<B> Relay<B> {
-    /// Starts the refresh task, unless no route can be affected by a change in a registry, for example because all name
-    /// fixed schema versions. Dropping the result ends the task.
+    /// Starts the refresh task, unless no route can be affected by a change in a registry, such as a new version
+    /// or encryption rule. Dropping the result ends the task.
     pub(super) fn spawn_schema_refresh(&self) -> JoinSet<()> {
         let routes = self.config.routes.clone();
         let metrics = Arc::clone(&self.metrics);
@@ -49,7 +50,9 @@ impl<B> Relay<B> {
         };
 
         let mut task = JoinSet::new();
-        if routes.iter().any(RouteConfig::follows_registry) {
+        let enforces_rules =
+            routes.iter().flat_map(RouteConfig::subjects).any(Subjects::enforces_rules);
+        if enforces_rules || routes.iter().any(RouteConfig::follows_registry) {
             task.spawn(async move { registry::refresh(&routes, publish).await }.in_current_span());
         }
         task

@@ -62,7 +62,7 @@ fn the_initial_version_is_tried_first_and_then_the_five_newest() {
     // No version accepts the event 1000. The message cites the schema by its name, as in `v10#`.
     let reason = || match select(&subjects, ANY_TOPIC, 1000).unwrap_err().cause {
         RejectionCause::Violation(it) => it.to_string(),
-        RejectionCause::NoVersion(_) => panic!("it has versions"),
+        cause => panic!("{cause:?}"),
     };
 
     // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which is counted.
@@ -188,4 +188,30 @@ fn missing_subjects_are_evicted_first_and_a_pinned_one_loads_once() {
     subjects.end_refresh(&new, at(0), Ok(vec![version(1)]));
     assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("new".to_owned())]);
     assert_eq!(new.refresh_rank_if_due(at(0), at(60_000)), None);
+}
+
+#[test]
+fn a_pinned_shared_schema_waits_for_current_rules_and_follows_their_changes() {
+    let at = clock();
+    let subjects = Subjects::by_topic(RecordPart::Key, Vec::new(), [version(1)].into(), PINNED)
+        .enforcing_rules(at(0));
+    assert!(select(&subjects, "early", 1).is_ok());
+    subjects.expire_preloaded_rules(at(30_000));
+    assert!(select(&subjects, "early", 1).is_ok());
+    assert!(subjects.of_topic("early").refresh_rank_if_due(at(0), at(30_000)).is_some());
+
+    // This topic may have got its own subject since the load, so its first event waits.
+    let verdict = select(&subjects, "late", 1).unwrap_err().provisional.unwrap();
+    assert!(verdict.request_refresh(at(30_000)));
+    let subject = subjects.of_topic("late");
+    subjects.update_hold(&subject, at(31_000), Some(Failure::fixable("encrypted")));
+    subjects.end_refresh(&subject, at(31_000), Ok(Vec::new()));
+
+    // The late answer to an earlier refresh does not release the hold, but a newer one does.
+    subjects.update_hold(&subject, at(30_500), None);
+    let cause = select(&subjects, "late", 1).unwrap_err().cause;
+    assert!(matches!(cause, RejectionCause::EncryptionRule(_)));
+    subjects.update_hold(&subject, at(32_000), None);
+    assert!(select(&subjects, "late", 1).is_ok());
+    assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("late".to_owned())]);
 }

@@ -4,12 +4,17 @@
 
 use serde_json::{Value, json};
 
+use crate::admin::setup::check;
 use crate::common::mock_registry::MockRegistry;
-use crate::support::{Database, Reader, Relay, Server, Settings, Topics, kafka_brokers};
+use crate::support::{
+    Database, Reader, Relay, Server, Settings, Topics, kafka_brokers, wait_until,
+};
 
 on_postgres!(
     references_and_shared_schemas_stay_in_their_context,
-    a_forward_compatible_version_does_not_reject_the_deployed_format
+    a_forward_compatible_version_does_not_reject_the_deployed_format,
+    an_encryption_rule_holds_events_until_the_route_ignores_it,
+    an_encryption_rule_that_is_added_later_holds_events_until_it_is_disabled
 );
 
 struct Fixture {
@@ -106,4 +111,86 @@ async fn a_forward_compatible_version_does_not_reject_the_deployed_format(server
 
     database.insert("order", "0", 1).await;
     assert_eq!(fixture.read_values(1), [framed(deployed_id, &[2])]);
+}
+
+async fn wait_until_held(relay: &Relay, count: f64) {
+    wait_until("the held events", async || {
+        let held = relay.counter("pgoutbox_events_failed_total", &["encryption_rule"]).await;
+        (held >= count).then_some(())
+    })
+    .await;
+}
+
+async fn an_encryption_rule_holds_events_until_the_route_ignores_it(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let Fixture { registry, database, topics } = &fixture;
+    let rules =
+        json!([{"name": "protect", "type": "ENCRYPT"}, {"name": "positive", "type": "CEL"}]);
+    let shared_subject = topics.name("user-value");
+    for (subject, schema_type, schema) in [
+        ("value", "AVRO", record(&["n"])),
+        ("key", "AVRO", json!("string")),
+        ("json", "JSON", json!({})),
+        (shared_subject.as_str(), "AVRO", record(&["n"])),
+    ] {
+        registry.register(subject, schema_type, &schema);
+        registry.register_with(
+            subject,
+            &schema,
+            json!({"schemaType": schema_type, "ruleSet": {"domainRules": rules}}),
+        );
+    }
+    let url = &registry.url;
+    let mut settings = fixture.init(vec![
+        json!({"refused": "drop", "avro": {"registry": url, "value": {"subject": "value"}}}),
+        json!({"refused": "drop", "avro": {"registry": url, "key": {"subject": "key", "version": 1}}}),
+        json!({"refused": "drop", "schema": {"registry": url, "subject": "json", "version": 1}}),
+        json!({"refused": "drop", "avro": {"registry": url, "value": {"shared": true}}}),
+    ]);
+    let mut relay = Relay::streaming(&settings).await;
+    for key in ["0", "1", "2", "3"] {
+        database.insert("order", key, 1).await;
+    }
+    wait_until_held(&relay, 4.0).await;
+
+    let report = check(&settings).await;
+    report.expect_finding_and_get_fix("warning", &["subject `value`", "`positive`"]);
+    for subject in ["subject `value`", "subject `key`", "subject `json`"] {
+        let fix = report.expect_finding_and_get_fix("error", &[subject, "`protect`"]);
+        assert!(fix.contains("`ignore_encryption_rules: true`"), "{fix}");
+    }
+    relay.terminate().await;
+    assert!(Reader::new(topics).read_to_end().is_empty());
+
+    for setting in ["0.avro", "1.avro", "2.schema", "3.avro"] {
+        settings = settings.with(&format!("routes.{setting}.ignore_encryption_rules"), true);
+    }
+    let _relay = Relay::streaming(&settings).await;
+    assert_eq!(fixture.read_values(4).len(), 4);
+}
+
+async fn an_encryption_rule_that_is_added_later_holds_events_until_it_is_disabled(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let Fixture { registry, database, .. } = &fixture;
+    let register_rule = |is_disabled: bool| {
+        let rule = json!({"name": "protect", "type": "ENCRYPT_PAYLOAD", "disabled": is_disabled});
+        registry.register_with(
+            "order",
+            &record(&["n"]),
+            json!({"ruleSet": {"encodingRules": [rule]}}),
+        )
+    };
+    registry.register("order", "AVRO", &record(&["former"]));
+    let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
+    let settings = fixture.init(vec![json!({"refused": "drop", "avro": avro})]);
+    let relay = Relay::streaming(&settings).await;
+
+    // The event does not match the loaded version, so it triggers a refresh.
+    register_rule(false);
+    database.insert("order", "0", 1).await;
+    wait_until_held(&relay, 1.0).await;
+
+    let id = register_rule(true);
+    database.insert("order", "0", 2).await;
+    assert_eq!(fixture.read_values(2), [framed(id, &[2]), framed(id, &[4])]);
 }

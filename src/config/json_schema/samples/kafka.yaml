@@ -55,9 +55,10 @@ routes:
       registry: {url: "https://localhost:8081", tls: {}}
       subject: orders-value
       message_index: [2, 0]
+      ignore_encryption_rules: true
   - match: {aggregate_type: invoice}
     sink: events
-    avro: {registry: "http://localhost/apis/registry/v2", framing: apicurio, id_type: content, key: {version: 1}, value: {}}
+    avro: {registry: "http://localhost/apis/registry/v2", framing: apicurio, id_type: content, ignore_encryption_rules: true, key: {version: 1}, value: {}}
     json_schema: {registry: "http://localhost", subject: invoice}
     trace_context: {column: trace, optional: true}
     converters: {raw_bytes: [key]}
