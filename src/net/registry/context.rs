@@ -5,7 +5,8 @@
 //! selects by ending in `/contexts/NAME`, or else in the default context.
 
 use percent_encoding::percent_decode_str;
-use reqwest::Url;
+
+use crate::net::http_client::join_url;
 
 /// Returns the qualifier with which `subject` begins, if it has one.
 pub(super) fn qualifier_of_subject(subject: &str) -> Option<&str> {
@@ -20,7 +21,7 @@ pub(super) fn relative_to_url<'a>(subject: &'a str, url: &str) -> &'a str {
 }
 
 fn qualifier_of_url(url: &str) -> Option<String> {
-    let url = Url::parse(url).ok()?;
+    let url = join_url(url, /* path */ "").ok()?;
     let (_base, segment) = url.path().trim_end_matches('/').rsplit_once("/contexts/")?;
     let segment = percent_decode_str(segment).decode_utf8_lossy();
     // The registry accepts `prod`, `.prod` and `:.prod:`.
