@@ -52,7 +52,7 @@ pub async fn resolve_route_schemas(
     purpose: LoadPurpose,
 ) -> Result<LoadedSchemas, Failure> {
     for config in routes.iter_mut().filter_map(|route| route.schema.as_mut()) {
-        let schema = fetch_schema_metadata(config).await?;
+        let schema = fetch_schema_metadata(config, purpose).await?;
         let Schema { id, version, .. } = schema;
         tracing::info!(
             subject = config.subject,
@@ -90,10 +90,13 @@ fn log_rules(loaded: &LoadedSchemas) {
 /// # Errors
 ///
 /// The failure is fixable if the schema is missing or access is denied, and transient if the registry is unavailable.
-pub async fn fetch_schema_metadata(config: &SchemaConfig) -> Result<Schema, Failure> {
+pub async fn fetch_schema_metadata(
+    config: &SchemaConfig,
+    purpose: LoadPurpose,
+) -> Result<Schema, Failure> {
     let SchemaConfig { registry, subject, version, message_index, .. } = config;
-    let schema: Schema =
-        RegistryClient::confluent(registry).fetch_version_metadata(subject, *version).await?;
+    let client = purpose.configure(RegistryClient::confluent(registry));
+    let schema: Schema = client.fetch_version_metadata(subject, *version).await?;
     if message_index.is_some() && !schema.is_protobuf() {
         let message = format!(
             "subject `{subject}` is not a Protobuf schema, so `message_index` does not apply"

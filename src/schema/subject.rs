@@ -57,7 +57,8 @@ struct SubjectState {
     checked_at: Option<Instant>,
     /// Whether the latest refresh is still running.
     is_refreshing: bool,
-    /// When the registry last responded to one of the requests of a running refresh.
+    /// When the registry last responded to one of the requests of a running refresh. While the refresh waits for a rate limit, this is
+    /// the end of that wait.
     progress_at: Option<Instant>,
     /// When the first refresh since the last answer started. It is `None` if none has started since.
     unanswered_since: Option<Instant>,

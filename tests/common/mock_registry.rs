@@ -29,6 +29,9 @@ struct RegistryState {
     subjects: BTreeMap<String, Vec<Value>>,
     last_id: u32,
     is_down: bool,
+    /// How many further requests for each path get 429.
+    throttled: BTreeMap<String, u32>,
+    requested_paths: Vec<String>,
 }
 
 impl MockRegistry {
@@ -44,7 +47,11 @@ impl MockRegistry {
                 let state = Arc::clone(&shared_state);
                 let service = service_fn(move |request: Request<_>| {
                     let (status, body) = state.lock().answer(request.uri().path());
-                    let response = Response::builder().status(status).body(body.to_string());
+                    let mut response = Response::builder().status(status);
+                    if status == 429 {
+                        response = response.header("retry-after", "1");
+                    }
+                    let response = response.body(body.to_string());
                     async { Ok::<_, Infallible>(response.unwrap()) }
                 });
                 connections
@@ -76,6 +83,15 @@ impl MockRegistry {
         self.state.lock().subjects.get_mut(subject).unwrap().pop();
     }
 
+    /// Answers the next `count` requests for `path` with 429, and a `Retry-After` of 1 s.
+    pub(crate) fn throttle(&self, path: &str, count: u32) {
+        self.state.lock().throttled.insert(path.to_owned(), count);
+    }
+
+    pub(crate) fn request_count(&self, path: &str) -> usize {
+        self.state.lock().requested_paths.iter().filter(|requested| *requested == path).count()
+    }
+
     /// Starts or ends an outage, during which every request gets 503.
     pub(crate) fn set_down(&self, is_down: bool) {
         self.state.lock().is_down = is_down;
@@ -84,7 +100,14 @@ impl MockRegistry {
 
 impl RegistryState {
     /// Returns the status code and the body for `GET path`.
-    fn answer(&self, path: &str) -> (u16, Value) {
+    fn answer(&mut self, path: &str) -> (u16, Value) {
+        self.requested_paths.push(path.to_owned());
+        if let Some(remaining) = self.throttled.get_mut(path)
+            && *remaining > 0
+        {
+            *remaining -= 1;
+            return (429, Value::Null);
+        }
         if self.is_down {
             return (503, Value::Null);
         }

@@ -99,7 +99,8 @@ fn destinations_of_sink(all: &[(usize, Destination)], sink_index: usize) -> Vec<
 /// Looks up a route's schema in its registry, and reports its version, ID and rules.
 async fn check_registry_schema(config: &SchemaConfig) -> Vec<Finding> {
     let subject = format!("schema registry `{}`", config.registry.address);
-    let schema = match registry::fetch_schema_metadata(config).await {
+    let schema = match registry::fetch_schema_metadata(config, registry::LoadPurpose::Command).await
+    {
         Ok(schema) => schema,
         Err(failure) => return vec![Finding::from_failure(subject, &failure)],
     };

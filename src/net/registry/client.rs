@@ -4,23 +4,35 @@
 //! each distinct schema text a *content ID*. This client hides these differences from the code that loads and
 //! refreshes schemas. It never writes to the registry.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use hyper::StatusCode;
+use hyper::{Response, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
 
 use super::context::{qualifier_of_subject, relative_to_url};
 use super::rules::RuleSet;
 use crate::config::{EndpointConfig, RegistryConfig};
-use crate::net::http_client::{HttpError, Peer, encode_url_component, is_temporary};
+use crate::net::http_client::{HttpError, Peer, encode_url_component, is_temporary, retry_after};
+use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
-use crate::schema::{IdType, SchemaTexts};
+use crate::schema::{IdType, SchemaTexts, Subject};
 
 /// How many artifacts to request from Apicurio at once.
 const ARTIFACTS_PER_PAGE: usize = 500;
 /// The listing of a group stops after this many artifacts.
 const MAX_ARTIFACTS: usize = 100_000;
+
+/// How long a request is repeated after rate limit errors, unless a relay is loading its schemas.
+const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
+/// The longest `Retry-After` that is honored, so that a mistaken one cannot suspend a load for hours.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+/// The delays after rate limit errors, in addition to `Retry-After`.
+const RATE_LIMIT_BACKOFF: BackoffPolicy =
+    BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(10) };
 
 #[derive(Clone, Copy)]
 pub(super) struct RegistryClient<'a> {
@@ -32,6 +44,10 @@ pub(super) struct RegistryClient<'a> {
     /// The URL has responded as a registry before. An unexpected response then counts as a proxy's error page during
     /// an outage, and not as a sign of a wrong URL.
     is_url_verified: bool,
+    /// Whether a request waits for the registry's rate limit however long that takes.
+    outlasts_rate_limit: bool,
+    /// The subject that is being refreshed, or `None` during a load. A refresh times out unless its progress is reported to the subject.
+    subject_in_refresh: Option<&'a Subject>,
 }
 
 /// One version of a subject. A lookup by ID has only the text and the references.
@@ -107,22 +123,41 @@ struct Artifact {
 
 impl<'a> RegistryClient<'a> {
     pub(super) fn new(config: &'a RegistryConfig, id_type: IdType) -> Self {
-        Self {
-            endpoint: &config.endpoint,
-            group: config.group.as_deref(),
-            id_type,
-            is_url_verified: false,
-        }
+        Self { group: config.group.as_deref(), id_type, ..Self::confluent(&config.endpoint) }
     }
 
     /// Creates a client for Confluent's API. That API has only one kind of ID, so `id_type` has no effect.
     pub(super) fn confluent(endpoint: &'a EndpointConfig) -> Self {
-        Self { endpoint, group: None, id_type: IdType::Global, is_url_verified: false }
+        Self {
+            endpoint,
+            group: None,
+            id_type: IdType::Global,
+            is_url_verified: false,
+            outlasts_rate_limit: false,
+            subject_in_refresh: None,
+        }
     }
 
     /// Returns a client that treats unexpected responses as transient, because the URL is known to be correct.
     pub(super) fn with_verified_url(self) -> Self {
         Self { is_url_verified: true, ..self }
+    }
+
+    /// Returns a client whose requests never fail because of a rate limit.
+    pub(super) fn outlasting_rate_limit(self) -> Self {
+        Self { outlasts_rate_limit: true, ..self }
+    }
+
+    /// Returns a client for a refresh of `subject`.
+    pub(super) fn reporting_progress_to(self, subject: &'a Subject) -> Self {
+        Self { subject_in_refresh: Some(subject), ..self }
+    }
+
+    /// Makes the timeout of the running refresh, if there is one, count from `start`.
+    pub(super) fn restart_refresh_timeout(self, start: Instant) {
+        if let Some(subject) = self.subject_in_refresh {
+            subject.on_progress(start);
+        }
     }
 
     /// Fetches the registry's JSON description of a subject's version, or of the latest if `version` is `None`.
@@ -250,14 +285,8 @@ impl<'a> RegistryClient<'a> {
 
     /// Returns the body of a successful GET request. `what` describes the requested resource in messages.
     async fn get(self, path: &str, what: &str) -> Result<Bytes, Failure> {
-        let EndpointConfig { url, address, credentials, tls } = self.endpoint;
-        let peer = Peer {
-            url: url.expose(),
-            name: "the schema registry",
-            credentials: credentials.as_ref(),
-            tls,
-        };
-        let answer = peer.get(path).await.map_err(|error| request_failure(address, error))?;
+        let answer = Box::pin(self.get_within_rate_limit(path)).await?;
+        let address = &self.endpoint.address;
         let status = answer.status();
         let registry = format!("schema registry `{address}`");
         let failure = match status {
@@ -280,6 +309,43 @@ impl<'a> RegistryClient<'a> {
             _ => Failure::transient(format!("{registry} returned a rate limit error")),
         };
         Err(failure.code(status.as_str()))
+    }
+
+    /// Sends a GET request, and repeats it while the registry responds with 429. Waiting here preserves what the caller has already
+    /// fetched, whereas a load that started again would exceed the limit again.
+    async fn get_within_rate_limit(self, path: &str) -> Result<Response<Bytes>, Failure> {
+        let EndpointConfig { url, address, credentials, tls } = self.endpoint;
+        let peer = Peer {
+            url: url.expose(),
+            name: "the schema registry",
+            credentials: credentials.as_ref(),
+            tls,
+        };
+
+        let deadline = Instant::now() + MAX_RATE_LIMIT_WAIT;
+        let mut retries: u32 = 0;
+        loop {
+            let answer = peer.get(path).await.map_err(|error| request_failure(address, error))?;
+            let is_overdue = Instant::now() >= deadline;
+            let has_timed_out = is_overdue && !self.outlasts_rate_limit;
+            if answer.status() != StatusCode::TOO_MANY_REQUESTS || has_timed_out {
+                return Ok(answer);
+            }
+
+            if is_overdue {
+                tracing::warn!(
+                    "schema registry `{address}` keeps returning rate limit errors; still waiting"
+                );
+            }
+            // The jitter keeps concurrent requests from returning all at once.
+            let requested_delay = retry_after(&answer).unwrap_or_default().min(MAX_RETRY_AFTER);
+            let retry_at =
+                Instant::now() + requested_delay + RATE_LIMIT_BACKOFF.jittered_delay(retries);
+            // The registry is not silent, so the wait must neither time the refresh out nor start a second one.
+            self.restart_refresh_timeout(retry_at);
+            sleep_until(retry_at).await;
+            retries = retries.saturating_add(1);
+        }
     }
 
     /// Returns the failure for a response that no registry would send.

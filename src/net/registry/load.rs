@@ -40,6 +40,13 @@ pub enum LoadPurpose {
     Command,
 }
 
+impl LoadPurpose {
+    /// Adapts `client` to this purpose. A relay cannot run without its schemas, so only it waits indefinitely for a rate limit.
+    pub(super) fn configure(self, client: RegistryClient<'_>) -> RegistryClient<'_> {
+        if self == Self::Relay { client.outlasting_rate_limit() } else { client }
+    }
+}
+
 /// A summary of what [`load`] has loaded. The schemas themselves are stored in the routes.
 #[derive(Debug, Default)]
 pub struct LoadedSchemas {
@@ -175,7 +182,7 @@ impl SchemaLoader {
         target: &TargetConfig,
     ) -> Result<Subjects, Failure> {
         let started_at = Instant::now();
-        let subjects = source.client.list_subjects().await?;
+        let subjects = self.purpose.configure(source.client).list_subjects().await?;
         // The listing has shown that the URL is a registry's. From now on, an unexpected response is therefore classified as a transient
         // outage, rather than as a wrong URL.
         let source = source.with_verified_url();
@@ -246,9 +253,10 @@ impl SchemaLoader {
 
     async fn fetch_versions(
         &self,
-        source: VersionSource<'_>,
+        mut source: VersionSource<'_>,
         subject: &str,
     ) -> Result<SchemaVersions, Failure> {
+        source.client = self.purpose.configure(source.client);
         let with_fallbacks = self.purpose != LoadPurpose::Standby;
         let versions = Box::pin(source.fetch_initial_versions(subject, with_fallbacks)).await?;
         Ok(versions.into())

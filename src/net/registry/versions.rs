@@ -27,9 +27,6 @@ pub(super) struct VersionSource<'a> {
     kind: SchemaKind<'a>,
     /// The version that the configuration pins. `None` selects the latest.
     version: Option<u32>,
-    /// The subject that is being refreshed, or `None` during the load at startup. A refresh times out if the registry stays silent, so each
-    /// fetched version is reported to this subject as progress.
-    subject_in_refresh: Option<&'a Subject>,
 }
 
 #[derive(Clone, Copy)]
@@ -44,12 +41,7 @@ impl<'a> VersionSource<'a> {
     /// Returns the source for an Avro setting, or `None` if the setting has no registry.
     pub(super) fn avro(config: &'a AvroConfig) -> Option<Self> {
         let client = RegistryClient::new(config.registry.as_ref()?, config.id_type);
-        Some(Self {
-            client,
-            kind: SchemaKind::Avro(config),
-            version: config.version,
-            subject_in_refresh: None,
-        })
+        Some(Self { client, kind: SchemaKind::Avro(config), version: config.version })
     }
 
     /// Returns the source for a `json_schema` setting, or `None` if the setting has no registry.
@@ -57,18 +49,13 @@ impl<'a> VersionSource<'a> {
         let (registry, _subject, version) = config.registered.as_ref()?;
         // Apicurio has two kinds of schema ID. A record carries no ID for a JSON Schema, so the kind is not configurable here.
         let client = RegistryClient::new(registry, IdType::Global);
-        Some(Self {
-            client,
-            kind: SchemaKind::Json(config),
-            version: *version,
-            subject_in_refresh: None,
-        })
+        Some(Self { client, kind: SchemaKind::Json(config), version: *version })
     }
 
     /// Returns the source for a `schema` setting, whose payloads get the ID of `version`.
     pub(super) fn prefix(config: &'a SchemaConfig, version: Option<u32>) -> Self {
         let client = RegistryClient::confluent(&config.registry);
-        Self { client, kind: SchemaKind::Prefix(config), version, subject_in_refresh: None }
+        Self { client, kind: SchemaKind::Prefix(config), version }
     }
 
     /// Returns the source and the loaded subjects of each schema setting of `route` that uses a registry.
@@ -97,7 +84,7 @@ impl<'a> VersionSource<'a> {
 
     /// Returns a source that restarts the refresh timeout of `subject` whenever it has fetched a version.
     pub(super) fn reporting_progress_to(self, subject: &'a Subject) -> Self {
-        Self { subject_in_refresh: Some(subject), ..self }
+        Self { client: self.client.reporting_progress_to(subject), ..self }
     }
 
     /// Returns whether a running relay also uses the versions that are registered after its start.
@@ -346,9 +333,7 @@ impl<'a> VersionSource<'a> {
         subject: &str,
         found: RegisteredSchema,
     ) -> Result<SchemaVersion, Failure> {
-        if let Some(subject_in_refresh) = self.subject_in_refresh {
-            subject_in_refresh.on_progress(Instant::now());
-        }
+        self.client.restart_refresh_timeout(Instant::now());
 
         let id = found.id;
         let context = found.context.clone();

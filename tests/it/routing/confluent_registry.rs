@@ -14,7 +14,8 @@ on_postgres!(
     references_and_shared_schemas_stay_in_their_context,
     a_forward_compatible_version_does_not_reject_the_deployed_format,
     an_encryption_rule_holds_events_until_the_route_ignores_it,
-    an_encryption_rule_that_is_added_later_holds_events_until_it_is_disabled
+    an_encryption_rule_that_is_added_later_holds_events_until_it_is_disabled,
+    a_rate_limit_does_not_restart_the_load
 );
 
 struct Fixture {
@@ -193,4 +194,20 @@ async fn an_encryption_rule_that_is_added_later_holds_events_until_it_is_disable
     let id = register_rule(true);
     database.insert("order", "0", 2).await;
     assert_eq!(fixture.read_values(2), [framed(id, &[2]), framed(id, &[4])]);
+}
+
+async fn a_rate_limit_does_not_restart_the_load(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let registry = &fixture.registry;
+    for _ in 0..3 {
+        registry.register("order", "AVRO", &record(&["n"]));
+    }
+    let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
+    let settings = fixture.init(vec![json!({"avro": avro})]);
+
+    // Version 1 is loaded last. Three errors exhaust the HTTP client's own retries.
+    registry.throttle("/subjects/order/versions/1", 3);
+    let _relay = Relay::streaming(&settings).await;
+    assert_eq!(registry.request_count("/subjects/order/versions/1"), 4);
+    assert_eq!(registry.request_count("/subjects/order/versions/2"), 1);
 }
