@@ -222,6 +222,18 @@ impl Router {
                     original.destination.name().into(),
                 ),
             },
+            // The subject is held, unchecked or not loaded. The dead letter can be built once a refresh has changed that.
+            Routed::Undeliverable(failed)
+                if failed.provisional.is_some()
+                    && failed.reason.class() != FailureClass::Poison =>
+            {
+                return Routed::Undeliverable(Undeliverable {
+                    route: Some(RouteIndex::DEAD_LETTER),
+                    ordering_key: None,
+                    has_unknown_key: false,
+                    ..failed
+                });
+            }
             Routed::Undeliverable(failed) => {
                 (failed.id, failed.event, failed.sink, failed.destination)
             }

@@ -187,6 +187,20 @@ impl Subject {
         Arc::clone(&self.state.lock().versions)
     }
 
+    pub(super) fn is_held(&self) -> bool {
+        self.state.lock().hold.is_some()
+    }
+
+    /// Ends the wait for the first check of the rules, for good. Returns whether the subject was in that wait.
+    pub(super) fn end_rule_wait(&self) -> bool {
+        let mut state = self.state.lock();
+        let was_waiting = state.rule_enforcement == RuleEnforcement::AfterRefresh;
+        if was_waiting {
+            state.rule_enforcement = RuleEnforcement::On;
+        }
+        was_waiting
+    }
+
     /// Starts to enforce encryption rules, unless the subject already does.
     pub(super) fn enforce_rules(&self, enforcement: RuleEnforcement) {
         let mut state = self.state.lock();

@@ -198,7 +198,7 @@ impl Subjects {
             self.retry_rejected_events(subject);
         }
         if registry_has_answered {
-            self.changes.lock().should_retry_waiting = true;
+            self.retry_waiting_events(subject);
         }
     }
 
@@ -208,6 +208,14 @@ impl Subjects {
         if is_released {
             self.retry_rejected_events(subject);
         }
+    }
+
+    fn retry_waiting_events(&self, subject: &Subject) {
+        // An event that was already parked does not wait for the rule check, but is rejected again, with the longest backoff.
+        if subject.end_rule_wait() {
+            self.retry_rejected_events(subject);
+        }
+        self.changes.lock().should_retry_waiting = true;
     }
 
     fn retry_rejected_events(&self, subject: &Subject) {
@@ -227,7 +235,7 @@ impl Subjects {
     pub fn check_timeout(&self, subject: &Subject, now: Instant) {
         let has_just_timed_out = subject.update_timeout(now);
         if has_just_timed_out {
-            self.changes.lock().should_retry_waiting = true;
+            self.retry_waiting_events(subject);
         }
     }
 
@@ -260,11 +268,12 @@ impl TopicSubjects {
     }
 }
 
-/// Removes a quarter of the subjects: first those without any version, and then the least recently used.
+/// Removes a quarter of the subjects: first those without any version, and then the least recently used. Held subjects go
+/// last, because a forgotten hold cannot be restored during a registry outage.
 fn evict(by_topic: &mut HashMap<String, Arc<Subject>>) {
     let rank = |(topic, subject): (&String, &Arc<Subject>)| {
         let has_versions = !subject.versions().is_empty();
-        (has_versions, subject.last_use.load(Ordering::Relaxed), topic.clone())
+        (has_versions, subject.is_held(), subject.last_use.load(Ordering::Relaxed), topic.clone())
     };
     let mut ranked = Vec::from_iter(by_topic.iter().map(rank));
     ranked.sort_unstable();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
@@ -31,6 +31,8 @@ struct RegistryState {
     is_down: bool,
     /// How many further requests for each path get 429.
     throttled: BTreeMap<String, u32>,
+    /// The error status for each request target, which is a path with its query string.
+    rejected: BTreeMap<String, u16>,
     requested_paths: Vec<String>,
 }
 
@@ -46,7 +48,7 @@ impl MockRegistry {
             while let Ok((socket, _)) = listener.accept().await {
                 let state = Arc::clone(&shared_state);
                 let service = service_fn(move |request: Request<_>| {
-                    let (status, body) = state.lock().answer(request.uri().path());
+                    let (status, body) = state.lock().answer(request.uri());
                     let mut response = Response::builder().status(status);
                     if status == 429 {
                         response = response.header("retry-after", "1");
@@ -88,6 +90,11 @@ impl MockRegistry {
         self.state.lock().throttled.insert(path.to_owned(), count);
     }
 
+    /// Answers the requests for exactly `target`, including its query string, with `status` and the registry's error body.
+    pub(crate) fn reject(&self, target: &str, status: u16) {
+        self.state.lock().rejected.insert(target.to_owned(), status);
+    }
+
     pub(crate) fn request_count(&self, path: &str) -> usize {
         self.state.lock().requested_paths.iter().filter(|requested| *requested == path).count()
     }
@@ -99,14 +106,19 @@ impl MockRegistry {
 }
 
 impl RegistryState {
-    /// Returns the status code and the body for `GET path`.
-    fn answer(&mut self, path: &str) -> (u16, Value) {
+    /// Returns the status code and the body for `GET uri`.
+    fn answer(&mut self, uri: &Uri) -> (u16, Value) {
+        let path = uri.path();
         self.requested_paths.push(path.to_owned());
         if let Some(remaining) = self.throttled.get_mut(path)
             && *remaining > 0
         {
             *remaining -= 1;
             return (429, Value::Null);
+        }
+        let target = percent_decode_str(&uri.to_string()).decode_utf8_lossy().into_owned();
+        if let Some(&status) = self.rejected.get(&target) {
+            return (status, json!({"error_code": status}));
         }
         if self.is_down {
             return (503, Value::Null);
@@ -115,7 +127,7 @@ impl RegistryState {
         let segments = Vec::from_iter(path.split('/').skip(1));
         let (qualifier, resource) = match segments.as_slice() {
             ["contexts", context, resource @ ..] => (format!(":{context}:"), resource),
-            resource => (String::new(), resource),
+            ["apis", "ccompat", _, resource @ ..] | resource => (String::new(), resource),
         };
         let found = match resource {
             ["subjects"] => {

@@ -46,6 +46,8 @@ pub(super) struct RegistryClient<'a> {
     is_url_verified: bool,
     /// Whether a request waits for the registry's rate limit however long that takes.
     outlasts_rate_limit: bool,
+    /// Whether Confluent's API also returns a version that is soft-deleted or disabled.
+    includes_deleted: bool,
     /// The subject that is being refreshed, or `None` during a load. A refresh times out unless its progress is reported to the subject.
     subject_in_refresh: Option<&'a Subject>,
 }
@@ -134,6 +136,7 @@ impl<'a> RegistryClient<'a> {
             id_type: IdType::Global,
             is_url_verified: false,
             outlasts_rate_limit: false,
+            includes_deleted: false,
             subject_in_refresh: None,
         }
     }
@@ -170,6 +173,9 @@ impl<'a> RegistryClient<'a> {
         let name = encode_url_component(relative_to_url(subject, self.endpoint.url.expose()));
         let segment = encode_url_component(&number);
         let path = match self.group.map(encode_url_component) {
+            None if self.includes_deleted => {
+                format!("/subjects/{name}/versions/{segment}?deleted=true")
+            }
             None => format!("/subjects/{name}/versions/{segment}"),
             Some(group) if number == "latest" => format!("/groups/{group}/artifacts/{name}/meta"),
             Some(group) => format!("/groups/{group}/artifacts/{name}/versions/{segment}/meta"),
@@ -243,8 +249,10 @@ impl<'a> RegistryClient<'a> {
                 } else {
                     None
                 };
-                let found =
-                    RegistryClient { group, ..self }.fetch_schema(&subject, Some(version)).await?;
+                // A schema can outlive the version that it references. One that references the latest means a live version.
+                let includes_deleted = !matches!(version.as_str(), "-1" | "latest");
+                let client = RegistryClient { group, includes_deleted, ..self };
+                let found = client.fetch_schema(&subject, Some(version)).await?;
                 texts.add(&name, &found.schema).map_err(unusable)?;
                 pending.extend(found.references.unwrap_or_default());
             }
@@ -259,8 +267,14 @@ impl<'a> RegistryClient<'a> {
     pub(super) async fn list_subjects(self) -> Result<Vec<String>, Failure> {
         let what = "list of subjects";
         let Some(group) = self.group.map(encode_url_component) else {
+            // By default, Apicurio silently lists only its oldest 1,000 subjects.
+            let path = if self.endpoint.url.expose().contains("/apis/ccompat/") {
+                format!("/subjects?limit={MAX_ARTIFACTS}")
+            } else {
+                "/subjects".to_owned()
+            };
             // Unless the URL selects a context, the registry lists the subjects of all contexts.
-            let listed: Vec<String> = self.get_json("/subjects", what).await?;
+            let listed: Vec<String> = self.get_json(&path, what).await?;
             let names = listed.iter().map(|it| relative_to_url(it, self.endpoint.url.expose()));
             let in_context = names.filter(|name| qualifier_of_subject(name).is_none());
             return Ok(in_context.map(str::to_owned).collect());
@@ -289,16 +303,26 @@ impl<'a> RegistryClient<'a> {
         let address = &self.endpoint.address;
         let status = answer.status();
         let registry = format!("schema registry `{address}`");
-        let failure = match status {
-            StatusCode::OK => return Ok(answer.into_body()),
+        let error_body = serde_json::from_slice::<RegistryErrorBody>(answer.body()).ok();
+        let error_code = error_body.map(|body| body.error_code);
+        let failure = match (status, error_code) {
+            (StatusCode::OK, _) => return Ok(answer.into_body()),
             // Only a 404 with the registry's error body means a missing schema. A wrong base URL gives a plain 404.
-            StatusCode::NOT_FOUND
-                if serde_json::from_slice::<RegistryErrorBody>(answer.body()).is_ok() =>
+            // Karapace also answers a denied read in this way.
+(StatusCode::NOT_FOUND, Some(_)) =>
             {
                 Failure::fixable(format!("{registry} has no {what}"))
-                    .fix("register the schema, or correct `subject` or `version`")
+                    .fix("register the schema, correct `subject` or `version`, or let the registry user read it")
             }
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+            (StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY, Some(code)) => {
+let message = format!("{registry} rejected the request for {what} with error {code}");
+Failure::fixable(message).fix("correct `subject` or `version`")
+}
+(StatusCode::FORBIDDEN, _) if self.endpoint.credentials.is_some() => {
+Failure::fixable(format!("{registry} denied access to {what}"))
+.fix("let the registry user describe and read the route's subjects")
+}
+(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => {
                 Failure::fixable(format!("{registry} denied access to {what}"))
                     .fix("`registry: {url: …, username: …, password: …}`")
             }
@@ -366,11 +390,10 @@ fn number_or_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<S
     Ok(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
-/// The JSON body of a registry's error response. Only the presence of its code matters.
+/// The JSON body of a registry's error response.
 #[derive(Deserialize)]
 struct RegistryErrorBody {
-    #[serde(rename = "error_code")]
-    _code: u32,
+    error_code: u32,
 }
 
 fn not_a_registry_failure(address: &str) -> Failure {

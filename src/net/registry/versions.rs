@@ -149,8 +149,7 @@ impl<'a> VersionSource<'a> {
     ) -> Result<Vec<SchemaVersion>, Failure> {
         let mut primary = self.fetch(subject, self.version).await?;
         primary.initial_hold = if self.version.is_some() && self.enforces_encryption_rules() {
-            let latest = self.client.fetch_schema(subject, LATEST).await?;
-            self.encryption_failure(subject, &latest)
+            self.fetch_hold_of_pinned(subject).await?
         } else {
             primary.encryption_failure.clone()
         };
@@ -165,6 +164,20 @@ impl<'a> VersionSource<'a> {
             Vec::new()
         };
         Ok([vec![primary], fallbacks].concat())
+    }
+
+    /// Returns the reason to hold a pinned version's events, if the latest version has an encryption rule.
+    ///
+    /// A login that may read only the pinned version must not prevent the start. That version's own rules still apply.
+    async fn fetch_hold_of_pinned(self, subject: &str) -> Result<Option<Failure>, Failure> {
+        match self.client.fetch_schema(subject, LATEST).await {
+            Ok(latest) => Ok(self.encryption_failure(subject, &latest)),
+            Err(failure) if matches!(failure.error_code(), Some("401" | "403" | "404")) => {
+                tracing::warn!(subject, %failure, "cannot check the latest version for encryption rules");
+                Ok(None)
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Fetches the versions that were registered after the `known` ones, newest first.
@@ -189,6 +202,16 @@ impl<'a> VersionSource<'a> {
                 &*primary.subject,
                 self.fetch_latest_in_context(&primary.subject, &primary.context).await?,
             ),
+            // Redpanda denies access even to a missing subject. The other subject's rule must still hold the events, but its lack of
+            // one releases nothing, because the unreadable subject may have its own.
+            Err(failure) if primary.subject != subject && failure.error_code() == Some("403") => {
+                let shared =
+                    self.fetch_latest_in_context(&primary.subject, &primary.context).await?;
+                if let Some(hold) = self.encryption_failure(&primary.subject, &shared) {
+                    update_hold(Some(hold));
+                }
+                return Err(failure);
+            }
             latest => (subject, latest?),
         };
         update_hold(self.encryption_failure(subject, &latest));

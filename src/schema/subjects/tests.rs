@@ -215,3 +215,20 @@ fn a_pinned_shared_schema_waits_for_current_rules_and_follows_their_changes() {
     assert!(select(&subjects, "late", 1).is_ok());
     assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("late".to_owned())]);
 }
+
+#[test]
+fn a_rule_check_that_has_timed_out_does_not_delay_events_again() {
+    let at = clock();
+    let subjects = Subjects::by_topic(RecordPart::Key, Vec::new(), [version(1)].into(), PINNED)
+        .enforcing_rules(at(0));
+    subjects.expire_preloaded_rules(at(30_000));
+    let subject = subjects.of_topic("late");
+    subject.begin_refresh(at(30_000));
+    subjects.check_timeout(&subject, at(35_000));
+    assert_eq!(subjects.take_changes().topics_with_new_versions, [Some("late".to_owned())]);
+
+    // The next refresh waits for a rate limit.
+    subject.on_progress(at(90_000));
+    subjects.check_timeout(&subject, at(36_000));
+    assert!(select(&subjects, "late", 1).is_ok());
+}

@@ -15,7 +15,8 @@ on_postgres!(
     a_forward_compatible_version_does_not_reject_the_deployed_format,
     an_encryption_rule_holds_events_until_the_route_ignores_it,
     an_encryption_rule_that_is_added_later_holds_events_until_it_is_disabled,
-    a_rate_limit_does_not_restart_the_load
+    a_rate_limit_does_not_restart_the_load,
+    a_restrictive_registry_does_not_prevent_the_start
 );
 
 struct Fixture {
@@ -210,4 +211,32 @@ async fn a_rate_limit_does_not_restart_the_load(server: Server) {
     let _relay = Relay::streaming(&settings).await;
     assert_eq!(registry.request_count("/subjects/order/versions/1"), 4);
     assert_eq!(registry.request_count("/subjects/order/versions/2"), 1);
+}
+
+async fn a_restrictive_registry_does_not_prevent_the_start(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let Fixture { registry, database, topics } = &fixture;
+    let subject = topics.name("order-value");
+    let invalid_subject = topics.name("invalid-value");
+    registry.register(&invalid_subject, "AVRO", &record(&["n"]));
+    registry.register("retired", "AVRO", &json!({"type": "enum", "name": "E", "symbols": ["A"]}));
+    let fields = json!([{"name": "n", "type": "int"}, {"name": "e", "type": "E", "default": "A"}]);
+    let id = registry.register_with(
+        &subject,
+        &json!({"type": "record", "name": "R", "fields": fields}),
+        json!({"references": [{"name": "E", "subject": "retired", "version": 1}]}),
+    );
+    let api = "/apis/ccompat/v7";
+    let avro = json!({"registry": format!("{}{api}", registry.url), "value": {"version": 1}});
+    let settings = fixture.init(vec![json!({"avro": avro})]);
+
+    // The first two requests succeed only with a query string.
+    registry.reject(&format!("{api}/subjects"), 400);
+    registry.reject(&format!("{api}/subjects/retired/versions/1"), 404);
+    registry.reject(&format!("{api}/subjects/{invalid_subject}/versions/1"), 422);
+    registry.reject(&format!("{api}/subjects/{subject}/versions/latest"), 403);
+    let _relay = Relay::streaming(&settings).await;
+
+    database.insert("order", "0", 1).await;
+    assert_eq!(fixture.read_values(1), [framed(id, &[2, 0])]);
 }

@@ -34,7 +34,7 @@ use crate::relay::core::queues::{Cause, HeldEvent, QueueId, RetryId};
 use crate::relay::core::recorder::dropped_by;
 use crate::relay::core::resent;
 use crate::relay::core::unsettled::{Origin, Unsettled};
-use crate::relay::parked::{ParkedState, Refusal};
+use crate::relay::parked::{ParkedState, PendingDeadLetter, Refusal};
 use crate::relay::receipt::{Disposition, FinalOutcome};
 use crate::relay::report::journal::SampledOutcome;
 use crate::relay::store::StoreJob;
@@ -224,9 +224,8 @@ impl Parker {
             schema_wait::request_refresh(cx, &event, held.waiting_since, held.rejection.as_ref())
         {
             // The event must wait for the refresh, which is no attempt. `rejection_record` counts one even for 0, so the count is reset.
-            // `letter` is cleared because an unroutable event cannot be sent to a dead-letter destination either.
             let rejection = convert::rejection_record(held.rejection.as_ref(), &cause, 0);
-            let rejection = Some(Refusal { attempts: 0, letter: None, ..rejection });
+            let rejection = Some(Refusal { attempts: 0, ..rejection });
             return self.hold(
                 cx,
                 queue,
@@ -236,6 +235,7 @@ impl Parker {
         }
 
         let cause = count_unroutable(cx, &event);
+        let letter = remaining_dead_letter(&event, held.rejection.as_ref());
         let Undeliverable { event: row, route, destination, .. } = event;
         cx.pipeline.journal.sample_event(
             &row,
@@ -251,7 +251,8 @@ impl Parker {
         let Some(state) = state else { return self.settle_source_event(cx, held.number) };
         // The routing failure starts a new record, which replaces any that the event had.
         let earlier = None;
-        let rejection = Some(convert::rejection_record(earlier, &cause, attempts));
+        let rejection =
+            Some(Refusal { letter, ..convert::rejection_record(earlier, &cause, attempts) });
         self.hold(
             cx,
             queue,
@@ -281,9 +282,9 @@ impl Parker {
 
         let cause = count_unroutable(cx, event);
         let new_attempts = 1;
-        // An unroutable event cannot be sent to a dead-letter destination either, so `letter` is cleared.
+        let letter = remaining_dead_letter(event, earlier);
         let rejection =
-            Refusal { letter: None, ..convert::rejection_record(earlier, &cause, new_attempts) };
+            Refusal { letter, ..convert::rejection_record(earlier, &cause, new_attempts) };
         let is_event_invalid = true;
         let state = self.apply_policy(
             cx,
@@ -405,6 +406,15 @@ impl Parker {
             }
         }
     }
+}
+
+/// Returns the pending dead letter of an unroutable event, if a schema refresh may yet allow it to be sent. Without it, the event
+/// would be retried at its original destination, after the later events of its key.
+fn remaining_dead_letter(
+    event: &Undeliverable,
+    earlier: Option<&Refusal>,
+) -> Option<Box<PendingDeadLetter>> {
+    if event.provisional.is_some() { earlier?.letter.clone() } else { None }
 }
 
 /// Records a receipt if the event is being stored as dead. Its stored row is no lasting proof of the outcome, because an
