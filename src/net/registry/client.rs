@@ -309,20 +309,20 @@ impl<'a> RegistryClient<'a> {
             (StatusCode::OK, _) => return Ok(answer.into_body()),
             // Only a 404 with the registry's error body means a missing schema. A wrong base URL gives a plain 404.
             // Karapace also answers a denied read in this way.
-(StatusCode::NOT_FOUND, Some(_)) =>
-            {
-                Failure::fixable(format!("{registry} has no {what}"))
-                    .fix("register the schema, correct `subject` or `version`, or let the registry user read it")
-            }
+            (StatusCode::NOT_FOUND, Some(_)) => Failure::fixable(format!(
+                "{registry} has no {what}"
+            ))
+            .fix("register the schema, correct `subject` or `version`, or grant read access"),
             (StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY, Some(code)) => {
-let message = format!("{registry} rejected the request for {what} with error {code}");
-Failure::fixable(message).fix("correct `subject` or `version`")
-}
-(StatusCode::FORBIDDEN, _) if self.endpoint.credentials.is_some() => {
-Failure::fixable(format!("{registry} denied access to {what}"))
-.fix("let the registry user describe and read the route's subjects")
-}
-(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => {
+                let message =
+                    format!("{registry} rejected the request for {what} with error {code}");
+                Failure::fixable(message).fix("correct `subject` or `version`")
+            }
+            (StatusCode::FORBIDDEN, _) if self.endpoint.credentials.is_some() => {
+                Failure::fixable(format!("{registry} denied access to {what}"))
+                    .fix("let the registry user describe and read the route's subjects")
+            }
+            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => {
                 Failure::fixable(format!("{registry} denied access to {what}"))
                     .fix("`registry: {url: …, username: …, password: …}`")
             }
