@@ -12,7 +12,8 @@
 //! | Timed out, until the next answer | [`URGENT_REFRESH_INTERVAL`] | Does not wait |
 //!
 //! The relay cannot encrypt. While a subject's latest version has an encryption rule, the subject has a *hold*, and rejects every
-//! event, whichever version would accept it. A subject that *enforces rules* is refreshed even if its version is pinned, to notice that.
+//! event, whichever version would accept it. To notice a new rule, even a subject with a pinned version is refreshed, unless its
+//! [`RuleEnforcement`] is `Off`.
 //!
 //! This module reads no clock. `docs/schema-reference.md` describes the behavior for users.
 
@@ -79,8 +80,10 @@ pub(super) enum RuleEnforcement {
     /// The rules hold nothing, because the route ignores them, or because a command only inspects events.
     #[default]
     Off,
+    /// Events are held according to the rules that were last loaded.
     On,
-    /// The known rules may be outdated, so events wait until the first refresh is answered or times out.
+    /// The subject was first used long after it was loaded, so its rules may be outdated. Events wait until the first refresh is
+    /// answered or times out.
     AfterRefresh,
 }
 
@@ -191,7 +194,7 @@ impl Subject {
         self.state.lock().hold.is_some()
     }
 
-    /// Ends the wait for the first check of the rules, for good. Returns whether the subject was in that wait.
+    /// Changes [`RuleEnforcement::AfterRefresh`] to `On`, so that events no longer wait for the first refresh. Returns whether it did.
     pub(super) fn end_rule_wait(&self) -> bool {
         let mut state = self.state.lock();
         let was_waiting = state.rule_enforcement == RuleEnforcement::AfterRefresh;
@@ -209,8 +212,8 @@ impl Subject {
         }
     }
 
-    /// Records the hold that the refresh that began at `started_at` has found, unless a later one has reported first. Returns whether
-    /// this has released a hold.
+    /// Sets or clears the hold with the result of the refresh that began at `started_at`. The result is ignored if a later refresh has
+    /// already reported. Returns whether a hold was released.
     pub(super) fn update_hold(&self, started_at: Instant, hold: Option<Failure>) -> bool {
         let mut state = self.state.lock();
         if state.hold_checked_at.is_some_and(|checked_at| checked_at > started_at) {

@@ -10,8 +10,8 @@ use crate::routing::Router;
 
 pub(super) struct ParkedCheck {
     router: Router,
-    /// Whether any check has found `missing_column` events that the configuration resolves. The events behind them are delivered
-    /// last, so this stays set.
+    /// Whether any check has found `missing_column` events that the configuration resolves. It stays set after they are delivered,
+    /// because the untried events that were parked behind them may still be draining, and must not fail the wait.
     has_seen_resolved_hold: bool,
 }
 

@@ -55,7 +55,8 @@ pub(in crate::net) struct HttpOptions {
 /// What two requests must have in common to share their clients.
 #[derive(PartialEq, Eq)]
 struct ClientKey {
-    /// A connection is driven by the runtime that opened it, so it would stall another runtime's request while its own is blocked.
+    /// Runtimes do not share connections. Only the runtime that opened a connection drives it, so blocking that runtime would stall
+    /// the requests of the others.
     runtime: Option<runtime::Id>,
     origin: String,
     options: HttpOptions,

@@ -17,9 +17,10 @@ use tokio::time::Instant;
 use super::system_roots;
 use crate::primitives::failure::Failure;
 
-/// How long the cached CAs may accept a server, and thus how long a handshake still trusts a removed CA.
+/// How long the CAs are cached, and thus how long a handshake still trusts a CA that was removed from the system.
 const MAX_AGE_TO_ACCEPT: Duration = Duration::from_secs(300);
-/// How long the cached CAs may reject a server. Older ones are read again first, because its CA may have been installed since.
+/// If a server fails verification and the cache is older than this, the CAs are read again for a second attempt. The server's CA may
+/// have been installed since.
 const MAX_AGE_TO_REJECT: Duration = Duration::from_secs(1);
 
 /// The verifier that all HTTP clients of the process share.

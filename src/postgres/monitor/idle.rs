@@ -21,7 +21,8 @@ nullif(extract(epoch FROM current_setting('idle_replication_slot_timeout', true)
 /// The monitor takes at least this many samples within the timeout, however long `monitor.interval` is.
 const MIN_SAMPLES_PER_TIMEOUT: f64 = 8.0;
 
-/// Touches the relay's slot if that is due, and adds the timeout to the report's forecast if the server refuses.
+/// Touches the relay's slot if that is due, and adds the timeout to the report's forecast if the touch fails, as it does
+/// without the privilege. The expected refusal to move the slot backward counts as success.
 pub(super) async fn keep_slot(
     session: &SqlSession,
     report: &mut SlotReport,

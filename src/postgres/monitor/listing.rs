@@ -1,7 +1,7 @@
 //! Lists `pg_wal` for the slot monitor, on servers that allow it.
 //!
 //! A managed service such as Aurora may reject `pg_ls_waldir` even if the role has the privilege to call it. The listing only refines
-//! two estimates, so its failure never fails a sample.
+//! the estimates of the WAL's size and age, so its failure never fails a sample.
 
 use std::time::Duration;
 

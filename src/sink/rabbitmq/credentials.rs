@@ -104,7 +104,8 @@ async fn renew_token(broker: &BrokerConnection, source: &PasswordSource) -> Resu
         return Err(failure);
     }
 
-    // This has no timeout, because a blocked connection answers only after the alarm. Heartbeats detect a dead one.
+    // This has no timeout, because RabbitMQ does not answer while a memory or disk alarm blocks the connection. Heartbeats detect
+    // a dead connection.
     let updated = connection.update_secret(token.expose().into(), "token renewal".into()).await;
     updated.map_err(|error| error_context.connection_failure(&error))?;
     *credentials.secret.lock() = token;
