@@ -81,6 +81,12 @@ impl MockRegistry {
         *last_id
     }
 
+    /// Adds an Avro version with an encryption rule to `subject`, and returns its schema ID.
+    pub(crate) fn register_encrypted(&self, subject: &str, schema: &Value) -> u32 {
+        let rule = json!({"name": "protect", "type": "ENCRYPT"});
+        self.register_with(subject, schema, json!({"ruleSet": {"domainRules": [rule]}}))
+    }
+
     pub(crate) fn delete_latest(&self, subject: &str) {
         self.state.lock().subjects.get_mut(subject).unwrap().pop();
     }

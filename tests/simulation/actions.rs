@@ -54,6 +54,8 @@ pub enum Setting {
     /// The payloads' JSON Schema is in a registry, which has two versions of it. A relay process knows only the first version until
     /// it refreshes the schema.
     Registry,
+    /// The server limits the age of its log, so the length of an outage starts the parking, and the WAL budget is never reached.
+    MaxOutage,
     /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose last record is two hours old.
     KafkaBatches,
     /// With [`Setting::KafkaBatches`], the broker forgets a producer after this many minutes instead. Never generated.
@@ -197,6 +199,8 @@ pub enum Action {
     AddPartition,
     /// Starts a refresh of the schema if one is due, or else answers the pending one.
     RefreshSchema,
+    /// Adds or removes a latest schema version with an encryption rule. A restart of the relay also removes it.
+    SetEncryptionRule(bool),
 
     /// The store executes its next job.
     Execute(Execution),

@@ -81,6 +81,7 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
             | Setting::ResendDuringBacklog
             | Setting::Receipts
             | Setting::Registry
+            | Setting::MaxOutage
             | Setting::Webhook => {}
         }
     }

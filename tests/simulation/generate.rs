@@ -131,7 +131,15 @@ pub fn history(seed: u64) -> History {
 
     if seed % 5 == 3 {
         settings.push(Setting::Registry);
-        return History { settings, actions: generator.schema_changes(&weights, length) };
+        let mut actions = generator.schema_changes(&weights, length);
+        if generator.rng.random_bool(0.3) {
+            generator.add_encryption_rule(&mut actions);
+        }
+        // These histories have no scripted outages, whose checks rely on the WAL budget.
+        if generator.rng.random_bool(0.3) {
+            settings.push(Setting::MaxOutage);
+        }
+        return History { settings, actions };
     } else if seed % 5 == 4 {
         return History { settings, actions: generator.resends(&weights, length) };
     }
@@ -271,6 +279,16 @@ impl Generator {
         let end = self.rng.random_range(start..actions.len());
         actions.insert(end, Action::RestoreStandby);
         actions.insert(start, Action::LoseStandby);
+    }
+
+    /// Adds an encryption rule at a random point of `actions`, and removes it at a later one.
+    fn add_encryption_rule(&mut self, actions: &mut Vec<Action>) {
+        // The checks of these actions assume that the router accepts every valid event.
+        actions.retain(|action| !matches!(action, Action::Resend(_) | Action::Isolate(..)));
+        let start = self.rng.random_range(0..=actions.len());
+        let end = self.rng.random_range(start..=actions.len());
+        actions.insert(end, Action::SetEncryptionRule(false));
+        actions.insert(start, Action::SetEncryptionRule(true));
     }
 
     /// Mixes random actions with schema refreshes, and with `Evolved` events, which only the schema's second version accepts.

@@ -3,14 +3,19 @@
 //!
 //! A *refresh* is the relay's request to the registry for new versions. `Subjects` is the production cache of the loaded versions. Here
 //! it has a single registry subject, named `payload`.
+//!
+//! A third version has an encryption rule. Simulated records carry no schema ID, so each refresh checks which version an event would get.
 
 use std::sync::Arc;
 
 use pgoutbox::internals::config::Config;
+use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::schema::{
     Framing, JsonSchema, Schema, SchemaTexts, SchemaVersion, Subjects,
 };
 use tokio::time::Instant;
+
+const ENCRYPTED_ID: u32 = 3;
 
 thread_local! {
     /// The two versions, each built from its schema ID and the JSON types that it accepts.
@@ -24,20 +29,42 @@ thread_local! {
     });
 }
 
+/// Returns a version with an encryption rule, which accepts the same events as the second one.
+fn encrypted_version() -> SchemaVersion {
+    let schema = VERSIONS.with(|versions| versions[1].schema.clone());
+    SchemaVersion {
+        encryption_failure: Some(Failure::fixable("encrypted")),
+        ..SchemaVersion::new(schema, ENCRYPTED_ID, Framing::None)
+    }
+}
+
 /// The schema versions that one relay process has loaded.
 pub struct LoadedSchema {
     subjects: Arc<Subjects>,
     loaded_at: Instant,
     /// When the pending request to the registry began, if there is one.
     refreshing_since: Option<Instant>,
+    /// Whether the registry's latest version is the encrypted one.
+    has_encryption_rule: bool,
 }
 
 impl LoadedSchema {
     pub fn new(now: Instant) -> Self {
         let first_version = VERSIONS.with(|versions| versions[0].clone());
         let follows_new_versions = true;
-        let subjects = Subjects::single("payload", [first_version].into(), follows_new_versions);
-        Self { subjects: subjects.into(), loaded_at: now, refreshing_since: None }
+        let subjects = Subjects::single("payload", [first_version].into(), follows_new_versions)
+            .enforcing_rules(now);
+        Self {
+            subjects: subjects.into(),
+            loaded_at: now,
+            refreshing_since: None,
+            has_encryption_rule: false,
+        }
+    }
+
+    /// Changes the registry's latest version, which the process notices at its next refresh.
+    pub fn set_encryption_rule(&mut self, has_rule: bool) {
+        self.has_encryption_rule = has_rule;
     }
 
     /// Returns a copy of `config` whose routes validate payloads against these versions.
@@ -54,9 +81,24 @@ impl LoadedSchema {
         // All topics share one subject, so any name finds it.
         let subject = self.subjects.of_topic("");
         if let Some(started_at) = self.refreshing_since.take() {
-            // The registry answers with the versions that the process has not loaded yet.
-            let added = VERSIONS.with(|versions| versions[subject.versions().len()..].to_vec());
+            // The registry answers with its latest version.
+            let latest = if self.has_encryption_rule {
+                encrypted_version()
+            } else {
+                VERSIONS.with(|versions| versions[1].clone())
+            };
+            self.subjects.update_hold(&subject, started_at, latest.encryption_failure.clone());
+            let is_loaded = subject.versions().iter().any(|it| it.id == latest.id);
+            let added = if is_loaded { Vec::new() } else { vec![latest] };
             self.subjects.end_refresh(&subject, started_at, Ok(added));
+
+            let selected = self.subjects.try_versions("", |version| Ok(version.id));
+            assert_eq!(selected.is_err(), self.has_encryption_rule, "the hold is outdated");
+            // Only the later versions accept a number.
+            let selected = self.subjects.try_versions("", |version| {
+                version.json().unwrap().validate(b"2").map(|()| version.id)
+            });
+            assert_ne!(selected.ok(), Some(ENCRYPTED_ID), "an event got the encrypted version");
         } else if subject.refresh_rank_if_due(self.loaded_at, now).is_some() {
             // `Some` means that a refresh is due. The rank in it is a priority among several subjects, and there is only one here.
             subject.begin_refresh(now);

@@ -282,6 +282,7 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::AddPartition => {
                 self.change_conditions(|it| it.partitions = MAX_PARTITIONS.min(it.partitions + 1));
             }
+            Action::SetEncryptionRule(has_rule) => self.schema.set_encryption_rule(has_rule),
             Action::RefreshSchema => self.schema.refresh(self.world.now.instant),
             Action::Execute(execution) => self.execute_store_job(execution)?,
             Action::Answer => self.pass_store_answer()?,
@@ -368,6 +369,7 @@ impl<'a, 'h> Session<'a, 'h> {
     fn heal(&mut self) -> Checked {
         self.world.commit();
         self.world.wal.restore_standby();
+        self.schema.set_encryption_rule(false);
         // Each call either begins or completes a refresh of the schemas. Three calls complete a pending one, and then run a new one.
         for _ in 0..3 {
             self.schema.refresh(self.world.now.instant);
@@ -501,10 +503,11 @@ impl<'a, 'h> Session<'a, 'h> {
             // The tick tells the core whether a table read has reached its end, or else how far the WAL has grown.
             let is_exhausted =
                 wal.table_read.is_some() && self.stream.received() == wal.source_end();
+            let limits_age = self.world.has_setting(Setting::MaxOutage);
             let log = wal.table_read.is_none().then(|| RetainedLog {
                 end: wal.end(),
-                budget: WAL_BUDGET,
-                max_outage: None,
+                budget: if limits_age { u64::MAX } else { WAL_BUDGET },
+                max_outage: limits_age.then_some(Duration::from_secs(40)),
             });
             self.step(Input::Tick(Health { is_exhausted, log, ..Health::default() }))?;
 

@@ -191,6 +191,22 @@ fn missing_subjects_are_evicted_first_and_a_pinned_one_loads_once() {
 }
 
 #[test]
+fn a_held_subject_is_evicted_last() {
+    let subjects = Subjects::by_topic(RecordPart::Key, Vec::new(), [version(1)].into(), PINNED)
+        .enforcing_rules(Instant::now());
+    let hold = Some(Failure::fixable("encrypted"));
+    subjects.update_hold(&subjects.of_topic("held"), Instant::now(), hold);
+
+    // The held subject is the least recently used one when the cache overflows.
+    for topic in 0..MAX_ON_DEMAND_SUBJECTS {
+        subjects.of_topic(&topic.to_string());
+    }
+    assert!(subjects.in_use().len() < MAX_ON_DEMAND_SUBJECTS);
+    let cause = select(&subjects, "held", 1).unwrap_err().cause;
+    assert!(matches!(cause, RejectionCause::EncryptionRule(_)));
+}
+
+#[test]
 fn a_pinned_shared_schema_waits_for_current_rules_and_follows_their_changes() {
     let at = clock();
     let subjects = Subjects::by_topic(RecordPart::Key, Vec::new(), [version(1)].into(), PINNED)

@@ -4,7 +4,7 @@
 //! possible.
 
 use rand::Rng;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::processes;
 use crate::Result;
@@ -16,14 +16,21 @@ use crate::walk::Walk;
 pub const SUBJECT: &str = "evolving";
 /// A relay tries at most this many versions of a subject to encode an event.
 const MAX_VERSIONS: u32 = 6;
+/// This version has an encryption rule. The next one has the same schema without the rule.
+const ENCRYPTED_VERSION: u32 = 3;
 
 /// Registers a version whose only field is `f<number>`. Returns its schema ID, which equals `number`.
 pub fn register_version(registry: &MockRegistry, number: u32) -> u32 {
+    registry.register(SUBJECT, "AVRO", &schema_of_version(number))
+}
+
+fn schema_of_version(number: u32) -> Value {
     let field = json!({"name": format!("f{number}"), "type": "string", "default": ""});
-    registry.register(SUBJECT, "AVRO", &json!({"type": "record", "name": "R", "fields": [field]}))
+    json!({"type": "record", "name": "R", "fields": [field]})
 }
 
 /// Imitates a rolling deployment of the application, which writes events of a new version and of an earlier one.
+/// One deployment also adds an encryption rule, and removes it again.
 pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     let table = walk.pick_any_table();
     // A walk that also runs an earlier release of pgoutbox (`old_binary`) has no routes with schemas.
@@ -31,14 +38,29 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
 
-    if walk.schema_versions < MAX_VERSIONS {
+    let events_per_kind = 2;
+    if walk.schema_versions + 1 == ENCRYPTED_VERSION {
+        // Only the encrypted version accepts these events so far, but the ledger expects them with the next version's ID.
+        let next = ENCRYPTED_VERSION + 1;
+        walk.schema_versions =
+            walk.schema_registry.register_encrypted(SUBJECT, &schema_of_version(next));
+        walk.log_detail(format!("version {ENCRYPTED_VERSION} is encrypted"));
+        let written = walk.write_to(table, Kind::Versioned(next), events_per_kind);
+        // The relays usually notice the rule in this time. No check depends on that.
+        pause_ms(1500);
+        // The rule must end even if the write has failed.
+        walk.schema_versions = register_version(&walk.schema_registry, next);
+        written?;
+    } else if walk.schema_versions < MAX_VERSIONS {
         walk.schema_versions = register_version(&walk.schema_registry, walk.schema_versions + 1);
     }
     let newest = walk.schema_versions;
     // `schema_versions` counts the registered versions, which are numbered from 1.
-    let earlier = walk.rng.random_range(1..walk.schema_versions);
+    let earlier = match walk.rng.random_range(1..walk.schema_versions) {
+        ENCRYPTED_VERSION => 1,
+        version => version,
+    };
     walk.log_detail(format!("versions {newest} and {earlier}"));
-    let events_per_kind = 2;
     // A `Versioned` event matches only the given version of the schema. A `Plain` event takes a route without a schema.
     for kind in [Kind::Versioned(newest), Kind::Versioned(earlier), Kind::Plain] {
         walk.write_to(table, kind, events_per_kind)?;

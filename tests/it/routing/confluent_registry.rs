@@ -15,6 +15,7 @@ on_postgres!(
     a_forward_compatible_version_does_not_reject_the_deployed_format,
     an_encryption_rule_holds_events_until_the_route_ignores_it,
     an_encryption_rule_that_is_added_later_holds_events_until_it_is_disabled,
+    a_topic_with_a_forbidden_subject_notices_a_rule_on_the_shared_one,
     a_rate_limit_does_not_restart_the_load,
     a_restrictive_registry_does_not_prevent_the_start
 );
@@ -195,6 +196,22 @@ async fn an_encryption_rule_that_is_added_later_holds_events_until_it_is_disable
     let id = register_rule(true);
     database.insert("order", "0", 2).await;
     assert_eq!(fixture.read_values(2), [framed(id, &[2]), framed(id, &[4])]);
+}
+
+async fn a_topic_with_a_forbidden_subject_notices_a_rule_on_the_shared_one(server: Server) {
+    let fixture = Fixture::new(server).await;
+    let Fixture { registry, database, topics } = &fixture;
+    let shared_subject = topics.name("user-value");
+    registry.register(&shared_subject, "AVRO", &record(&["former"]));
+    registry.reject(&format!("/subjects/{}/versions/latest", topics.name("order-value")), 403);
+    let avro = json!({"registry": registry.url, "value": {"shared": true}});
+    let settings = fixture.init(vec![json!({"avro": avro})]);
+    let relay = Relay::streaming(&settings).await;
+
+    // The event does not match the loaded version, so it triggers a refresh.
+    registry.register_encrypted(&shared_subject, &record(&["n"]));
+    database.insert("order", "0", 1).await;
+    wait_until_held(&relay, 1.0).await;
 }
 
 async fn a_rate_limit_does_not_restart_the_load(server: Server) {

@@ -24,6 +24,7 @@ use tokio::join;
 
 use super::http::webhook_sink;
 use super::outbox::{SinkOutbox, event_number_in};
+use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{HANG, WebhookServer};
 use crate::support::{Database, PrivatePostgres, Relay, Server, run_parked_ok, wait_until};
@@ -419,6 +420,39 @@ async fn a_dead_letter_is_parked_alone_and_stays_a_dead_letter_after_a_restart()
     assert_eq!(fixture.delivery_history().await, [2]);
     // The dead letter is the second accepted request, and `read(1)` skips the first.
     assert!(fixture.server.read(1)[0].headers["pgoutbox-reason"].contains("422"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_stays_pending_while_an_encryption_rule_holds_its_subject() {
+    let registry = MockRegistry::start().await;
+    let schema = json!({"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}]});
+    registry.register("order", "AVRO", &schema);
+    let mut fixture = Fixture::new("wal", ADD_XID_COLUMN).await;
+    let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
+    fixture.set_config("routes.0.dead_letter", json!({"path": "/dead"}));
+    fixture.respond_with_dead_letter_status(|n| if n == 1 { 422 } else { 204 }, 503);
+    let mut relay = Relay::streaming(&fixture.outbox.settings).await;
+    fixture.insert_events(1..=2).await;
+    fixture.outbox.wait_settled_with_parked([1]).await;
+    relay.terminate().await;
+
+    registry.register_encrypted("order", &schema);
+    fixture.set_config("routes.0.avro", avro);
+    let relay = Relay::streaming(&fixture.outbox.settings).await;
+    wait_until("the held dead letter", async || {
+        let held = relay.counter("pgoutbox_events_failed_total", &["encryption_rule"]).await;
+        (held >= 1.0).then_some(())
+    })
+    .await;
+
+    // Event 3 triggers the refresh that ends the hold.
+    fixture.server.respond_with(|_| 204);
+    registry.register("order", "AVRO", &schema);
+    fixture.outbox.database.insert("order", "b", 3).await;
+    fixture.outbox.wait_settled_with_parked([]).await;
+    let requests = fixture.server.read(0);
+    let letter = requests.iter().find(|it| it.destination.contains("dead")).unwrap();
+    assert!(letter.headers["pgoutbox-reason"].contains("422"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
