@@ -67,6 +67,12 @@ impl Peer<'_> {
         self.request(path, RequestBody::Nothing, may_use_proxy, is_temporary).await
     }
 
+    /// Like [`Self::get`], but returns a 429 at once, for a caller that waits for rate limits itself.
+    pub async fn get_unless_throttled(&self, path: &str) -> HttpResult {
+        let may_use_proxy = true;
+        self.request(path, RequestBody::Nothing, may_use_proxy, |it| it.is_server_error()).await
+    }
+
     /// Posts a JSON document to `path`. The request may be retried, so it must be idempotent.
     pub async fn post_json(&self, path: &str, json: Bytes) -> HttpResult {
         let may_use_proxy = true;

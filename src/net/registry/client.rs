@@ -26,7 +26,9 @@ const ARTIFACTS_PER_PAGE: usize = 500;
 /// The listing of a group stops after this many artifacts.
 const MAX_ARTIFACTS: usize = 100_000;
 
-/// How long a request is repeated after rate limit errors, unless a relay is loading its schemas.
+/// How often a request is repeated after rate limit errors before the log warns of them.
+const SILENT_RATE_LIMIT_RETRIES: u32 = 2;
+/// How long a command repeats a request after rate limit errors.
 const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
 /// The longest `Retry-After` that is honored, so that a mistaken one cannot suspend a load for hours.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -151,9 +153,10 @@ impl<'a> RegistryClient<'a> {
         Self { outlasts_rate_limit: true, ..self }
     }
 
-    /// Returns a client for a refresh of `subject`.
+    /// Returns a client for a refresh of `subject`. It outlasts a rate limit, because a failed refresh would reject the events
+    /// that wait for a new version, and their route may drop them.
     pub(super) fn reporting_progress_to(self, subject: &'a Subject) -> Self {
-        Self { subject_in_refresh: Some(subject), ..self }
+        Self { subject_in_refresh: Some(subject), ..self.outlasting_rate_limit() }
     }
 
     /// Makes the timeout of the running refresh, if there is one, count from `start`.
@@ -349,14 +352,17 @@ impl<'a> RegistryClient<'a> {
         let deadline = Instant::now() + MAX_RATE_LIMIT_WAIT;
         let mut retries: u32 = 0;
         loop {
-            let answer = peer.get(path).await.map_err(|error| request_failure(address, error))?;
+            let answer = peer
+                .get_unless_throttled(path)
+                .await
+                .map_err(|error| request_failure(address, error))?;
             let is_overdue = Instant::now() >= deadline;
             let has_timed_out = is_overdue && !self.outlasts_rate_limit;
             if answer.status() != StatusCode::TOO_MANY_REQUESTS || has_timed_out {
                 return Ok(answer);
             }
 
-            if is_overdue {
+            if retries >= SILENT_RATE_LIMIT_RETRIES {
                 tracing::warn!(
                     "schema registry `{address}` keeps returning rate limit errors; still waiting"
                 );

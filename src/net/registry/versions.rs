@@ -117,7 +117,7 @@ impl<'a> VersionSource<'a> {
             "version {version} of subject `{subject}` has the encryption rule `{rule}`, which the relay cannot apply, so events are held"
         );
         let fix = format!(
-            "to send them without encrypting, set `ignore_encryption_rules: true` in the route's `{setting}`"
+            "register a version without that rule; or to send them without encrypting, set `ignore_encryption_rules: true` in the route's `{setting}`"
         );
         Some(Failure::fixable(message).fix(fix))
     }

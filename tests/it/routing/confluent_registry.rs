@@ -223,9 +223,10 @@ async fn a_rate_limit_does_not_restart_the_load(server: Server) {
     let avro = json!({"registry": registry.url, "value": {"subject": "order"}});
     let settings = fixture.init(vec![json!({"avro": avro})]);
 
-    // Version 1 is loaded last. Three errors exhaust the HTTP client's own retries.
+    // Version 1 is loaded last.
     registry.throttle("/subjects/order/versions/1", 3);
-    let _relay = Relay::streaming(&settings).await;
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_for_log(&["keeps returning rate limit errors"]).await;
     assert_eq!(registry.request_count("/subjects/order/versions/1"), 4);
     assert_eq!(registry.request_count("/subjects/order/versions/2"), 1);
 }
