@@ -104,7 +104,7 @@ pub(super) async fn respond(
 }
 
 /// Checks that a request may change something, by the rules at the top of this file. `token` is `http.token`.
-fn authorize(
+pub(super) fn authorize(
     headers: &HeaderMap,
     addresses: ConnectionAddresses,
     token: Option<&Secret>,
