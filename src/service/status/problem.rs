@@ -60,10 +60,14 @@ pub enum ProblemKind {
     ReceiptsDiscarded,
     /// Retention keeps rows that have expired.
     Retention,
+    /// The latest reload was refused, so the relay runs with an earlier configuration.
+    ReloadRefused,
     /// A firing alert that no other problem explains.
     Alert,
     /// The relay follows a renamed column, whose former name is still in the configuration.
     RenamedColumn,
+    /// An operator has paused a sink.
+    Paused,
     Backfill,
     /// Parked events are being delivered, because their destination has recovered.
     CatchUp,
@@ -90,6 +94,9 @@ pub struct Problem {
     pub detail: Option<String>,
     /// The names of the firing alerts that this problem causes.
     pub alerts: Vec<String>,
+    /// The page that explains the problem, if there is one. It is a path in the repository, such as `docs/runbooks/parked.md`,
+    /// unless the configuration gives a URL.
+    pub runbook: Option<String>,
 }
 
 /// Identifies a problem from one update to the next, by its kind and its subject.
@@ -134,6 +141,7 @@ impl Problem {
             subject: None,
             detail: None,
             alerts: Vec::new(),
+            runbook: None,
         }
     }
 
