@@ -11,6 +11,7 @@
 //!
 //! | Other module | Responsibility |
 //! |---|---|
+//! | [`pause`] | An operator's pauses of sinks, and the channel on which a backend passes them in |
 //! | [`report`] | The state, status and recent history that a relay reports about itself |
 //! | [`parked`] | The types in which the core, the stores and the commands exchange parked events |
 //! | [`receipt`] | Packs receipts into the batches in which they are stored |
@@ -18,6 +19,7 @@
 //! | `stop` | The signal with which the process stops a relay, on shutdown or before a reload |
 //! | `standby` | Reports the relay's state, and tests its brokers, while another instance owns the stream |
 
+pub mod pause;
 pub mod report;
 pub mod parked;
 pub mod receipt;

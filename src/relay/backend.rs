@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 
+use super::pause::PauseChannel;
 use super::receipt::ReceiptBatch;
 use super::report::journal::Journal;
 use super::report::state::State;
@@ -25,6 +26,14 @@ pub trait Backend {
 
     /// Returns the name under which the server tracks the read position, such as a replication slot's, for the status to show.
     fn cursor_name(&self) -> Option<String>;
+
+    /// Returns the channel on which this backend reports the paused sinks. The default suits a backend that cannot store pauses.
+    ///
+    /// The backend sets the pauses in [`Backend::preflight`] and [`Backend::check_reload`], so that a paused sink needs no broker.
+    /// It sets them again in [`Backend::open`] once it owns the stream, and whenever they change, also while it stands by.
+    fn pause_channel(&self) -> PauseChannel {
+        PauseChannel::default()
+    }
 
     /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;

@@ -20,6 +20,7 @@ use crate::outbox::Position;
 use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::pause::PausedSink;
 
 pub use budget::{BudgetState, BudgetStatus};
 pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
@@ -174,6 +175,10 @@ pub struct RelayStatus {
     pub blocked_by: Option<OldestUnsettledEvent>,
     /// The sinks, in the order of the configuration.
     pub sinks: Vec<SinkStatus>,
+    /// The sinks that an operator has paused. A pause does not count as blocked in `sinks`. The events that wait for it appear in
+    /// `parked`, under obstacles with the code `paused`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<PausedSink>,
     /// What could not be delivered, and why.
     pub parked: ParkedStatus,
     /// Whether events are being parked to free the WAL. It is set only if the relay has a budget and streams from a slot.
@@ -239,6 +244,15 @@ impl RelayStatus {
     /// Returns why the sink with this name accepts no events at all, if that is so.
     pub fn outage_of(&self, sink: &str) -> Option<&BlockedDestination> {
         self.sinks.iter().find(|it| it.name == sink)?.outage()
+    }
+
+    /// Whether an operator has paused the sink with this name.
+    pub fn is_paused(&self, sink: &str) -> bool {
+        self.paused.iter().any(|paused| paused.sink == sink)
+    }
+
+    pub fn is_every_sink_paused(&self) -> bool {
+        !self.paused.is_empty() && self.sinks.iter().all(|sink| self.is_paused(&sink.name))
     }
 
     pub fn recreated_topics(&self) -> impl Iterator<Item = &String> {
