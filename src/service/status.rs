@@ -6,6 +6,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `alert_status` | Defines how an alert rule and its state are shown |
+//! | `reload` | Tracks the attempts to reload the configuration |
 //! | `gaps` | Ranks, counts and describes gaps |
 //! | `readings` | Defines the input of gauges and alert rules, its `History` of earlier values, and the `Moment` at which it is taken |
 //! | `figures` | Defines the metrics that alert rules can check |
@@ -17,6 +18,7 @@
 //! | `source` | Identifies the relay's source, so that a command can check that it has reached the right relay |
 
 mod alert_status;
+mod reload;
 mod gaps;
 mod readings;
 mod figures;
@@ -53,6 +55,7 @@ pub use line::StatusLine;
 pub use lines::{shard_set_lines, slot_summary, status_lines};
 pub use problem::{Problem, ProblemKind, ProblemTracker};
 pub use readings::{History, Moment, Readings};
+pub use reload::{ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, Reloads};
 pub use source::SourceIdentity;
 
 /// The fields of `/status` that a Cassandra relay omits.
@@ -81,6 +84,8 @@ pub struct Status {
     pub journal: Journal,
     /// Derives the current problems, such as an unreachable sink, from a snapshot, and remembers when each began.
     pub problems: ProblemTracker,
+    /// Requests a reload, and reports the latest attempt.
+    pub reloads: Reloads,
     /// The endpoint's TLS certificate, or `None` for plain HTTP.
     pub certificate: Option<Arc<ServerCertificate>>,
 }
@@ -177,6 +182,7 @@ impl Status {
             oldest_unacknowledged_seconds: oldest_unsettled_seconds(&relay, now),
             monitor_age_seconds: monitor.lag.looked_at.map(|at| now.seconds_since(at)),
             alerts: alerts.iter().filter(|alert| alert.state == "firing").cloned().collect(),
+            reload: self.reloads.status(),
             hint: match &relay.state {
                 State::Halted { fix, .. } => fix.clone(),
                 _ => None,
@@ -218,6 +224,8 @@ pub struct StatusSnapshot {
     pub monitor: SlotReport,
     /// The time since the monitor's last successful sample, or `None` before the first one.
     pub monitor_age_seconds: Option<f64>,
+    /// The latest attempt to reload the configuration.
+    pub reload: ReloadStatus,
     /// The current problems, the most severe first.
     pub problems: Vec<Problem>,
     /// The alerts that are firing.
@@ -268,6 +276,7 @@ impl Status {
             requests: request_sender,
             journal: Journal::default(),
             problems: ProblemTracker::default(),
+            reloads: Reloads::default(),
             certificate: None,
         })
     }
