@@ -25,6 +25,7 @@ pub mod recover;
 pub mod resend;
 pub mod clean;
 pub mod parked;
+pub mod pause;
 pub mod audit;
 pub mod trace;
 pub mod tail;

@@ -22,6 +22,7 @@ pub const PARKED_SKIP: OwnCommand = OwnCommand("parked skip");
 pub const RECOVER: OwnCommand = OwnCommand("recover");
 pub const RESEND: OwnCommand = OwnCommand("resend");
 pub const RESHARD: OwnCommand = OwnCommand("reshard");
+pub const RESUME: OwnCommand = OwnCommand("resume");
 pub const RUN: OwnCommand = OwnCommand("run");
 pub const STATUS: OwnCommand = OwnCommand("status");
 pub const TRACE: OwnCommand = OwnCommand("trace");
