@@ -21,7 +21,7 @@ use std::collections::HashMap;
 pub use alerts::AlertMetrics;
 pub use cleaning::CleaningMetrics;
 pub use delays::LatencyHistogram;
-use prometheus::core::{Collector, Metric as _};
+use prometheus::core::Collector;
 use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     Opts, Registry, TextEncoder,
@@ -135,15 +135,6 @@ impl SinkMetrics {
     /// Sets the size of the producer pool. Only a Kafka sink has this series.
     pub fn set_producers(&self, count: usize) {
         self.producers.with_label_values(&[&self.sink_name]).set(count as f64);
-    }
-
-    /// Returns the latencies of this sink's deliveries since the relay started.
-    fn latencies(&self) -> LatencyHistogram {
-        let metric = self.delivery_seconds.metric();
-        let histogram = metric.get_histogram();
-        let buckets =
-            histogram.get_bucket().iter().map(prometheus::proto::Bucket::cumulative_count);
-        LatencyHistogram::from_cumulative(buckets, histogram.get_sample_count())
     }
 }
 
@@ -288,13 +279,6 @@ impl Metrics {
         };
 
         series.map(to_failure_count).collect()
-    }
-
-    /// Returns the latencies of all sinks' deliveries since the relay started.
-    pub fn latencies(&self) -> LatencyHistogram {
-        self.sinks
-            .values()
-            .fold(LatencyHistogram::default(), |sum, sink| sum.merged_with(&sink.latencies()))
     }
 
     /// Returns the metrics of the sink `name`, or `None` if that name was not given to the constructor.

@@ -19,6 +19,8 @@
 mod operator;
 mod checks;
 mod sampler;
+mod runbooks;
+mod topology;
 mod page;
 mod parked_event;
 mod trace;

@@ -2,7 +2,7 @@
 //! destination, and the statistics of the last hour. The relay's parts write to it, and all of it has a bounded size.
 //!
 //! Events are sampled against a *quota*, which is refilled a little every second, and further whenever the UI polls.
-//! Once the quota is used up, an event costs only one atomic load.
+//! Once the quota is used up, sampling an event costs only one atomic load.
 //!
 //! Sampled events and log entries share one sequence of *numbers*, so that the UI can ask for what is new.
 //!
@@ -24,6 +24,7 @@ pub use self::hour::HourPoint;
 use self::seen::EventSample;
 pub use self::seen::{SampledEvent, SampledOutcome};
 use crate::outbox::OutboxEvent;
+use crate::primitives::metrics::LatencyHistogram;
 use crate::primitives::timestamp::Timestamp;
 
 /// How many of the latest entries the activity log keeps.
@@ -73,6 +74,21 @@ pub struct Traffic {
     pub p99: Option<f64>,
     /// The most recent failure, which stays here after it is resolved.
     pub last_error: Option<ActivityEntry>,
+    /// Divides the total of a sink by table and route. It is empty for a destination.
+    pub paths: Vec<PathTraffic>,
+}
+
+/// The delivery statistics of the events that come from one table and take one route.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct PathTraffic {
+    /// The table's name, with its schema.
+    pub table: String,
+    /// The route's index in the configuration.
+    pub route: u16,
+    /// The number of acknowledged events per second.
+    pub rate: f64,
+    /// The number of events that are queued for the sink or in flight, which excludes held and parked events.
+    pub queued: u64,
 }
 
 /// A shared handle to the relay's recent history. It is cheap to clone, and survives a reload.
@@ -95,6 +111,8 @@ struct JournalState {
     /// The latest traffic statistics, with the time at which they were set.
     traffic: Mutex<(Timestamp, Vec<Traffic>)>,
     hour: Mutex<HourHistory>,
+    /// The delivery latencies since the last point of `hour`.
+    latencies: Mutex<LatencyHistogram>,
 }
 
 impl Default for Journal {
@@ -109,6 +127,7 @@ impl Default for Journal {
             activity: Mutex::default(),
             traffic: Mutex::default(),
             hour: Mutex::default(),
+            latencies: Mutex::default(),
         }))
     }
 }
@@ -197,6 +216,16 @@ impl Journal {
     fn refill_quota(&self, events: u32) {
         self.0.delivered.refill_quota(events);
         self.0.undelivered.refill_quota(events);
+    }
+
+    /// Records the time from an event's commit to its acknowledgement.
+    pub fn record_latency(&self, seconds: f64) {
+        self.0.latencies.lock().add(seconds);
+    }
+
+    /// Returns the latencies that were recorded since the last call.
+    pub fn take_latencies(&self) -> LatencyHistogram {
+        std::mem::take(&mut *self.0.latencies.lock())
     }
 
     /// Adds a point to the last hour's statistics, and refills the quota. It is called about once a second.

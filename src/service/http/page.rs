@@ -18,11 +18,13 @@ use serde::Serialize;
 
 use super::checks::CheckReport;
 use super::operator::{RequestError, error_response, host_header, json_response, require_token};
-use super::{EndpointState, response};
+use super::topology::Topology;
+use super::{EndpointState, TEXT, response, runbooks};
 use crate::postgres::monitor::BackfillProgress;
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::pause::PausedSink;
 use crate::relay::report::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
 use crate::relay::report::state::{ObstacleStatus, SinkStatus};
 use crate::service::status::{
@@ -45,7 +47,7 @@ struct PageData {
     last: u64,
     /// The relay's condition in one sentence, for the top of the page.
     headline: Headline,
-    problems: Vec<Problem>,
+    problems: Vec<LinkedProblem>,
     /// The alerts that are firing.
     alerts: Vec<AlertStatus>,
     backfill: Option<BackfillProgress>,
@@ -56,9 +58,13 @@ struct PageData {
     /// The lines that `pgoutbox status` prints.
     lines: Vec<StatusLine>,
     unsettled_events: u64,
+    /// The number of events that were read and are still to be delivered, whether in memory or parked.
+    undelivered_events: u64,
     /// The WAL that the slot retains, and its limit, if one is known.
     room: Option<WalUsage>,
+    topology: Topology,
     sinks: Vec<SinkStatus>,
+    paused: Vec<PausedSink>,
     /// The delivery statistics of each sink and destination.
     traffic: Vec<Traffic>,
     gaps: Vec<GapSummary>,
@@ -77,10 +83,22 @@ struct PageData {
     hour: Option<Vec<HourPoint>>,
 }
 
+/// A problem with the link to its runbook.
+#[derive(Serialize)]
+struct LinkedProblem {
+    #[serde(flatten)]
+    problem: Problem,
+    runbook_url: String,
+}
+
 /// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events to retry or skip.
 #[derive(Serialize)]
 struct ParkedCause {
     text: String,
+    /// The error that ends `text`. The web UI leaves it out if a problem already states it.
+    reason: String,
+    /// The sink's name, which is empty for events without a route.
+    sink: String,
     fix: String,
     /// The ID of the oldest affected event.
     event: String,
@@ -100,7 +118,16 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/chart.js" => (JAVASCRIPT, include_str!("page/chart.js")),
         "/problems.js" => (JAVASCRIPT, include_str!("page/problems.js")),
         "/dom.js" => (JAVASCRIPT, include_str!("page/dom.js")),
-        _ => return None,
+        "/console/api.js" => (JAVASCRIPT, include_str!("page/console/api.js")),
+        "/console/dialog.js" => (JAVASCRIPT, include_str!("page/console/dialog.js")),
+        "/console/flow.js" => (JAVASCRIPT, include_str!("page/console/flow.js")),
+        "/console/main.js" => (JAVASCRIPT, include_str!("page/console/main.js")),
+        "/console/parked.js" => (JAVASCRIPT, include_str!("page/console/parked.js")),
+        "/console/pause.js" => (JAVASCRIPT, include_str!("page/console/pause.js")),
+        "/console/render.js" => (JAVASCRIPT, include_str!("page/console/render.js")),
+        "/console/resend.js" => (JAVASCRIPT, include_str!("page/console/resend.js")),
+        "/console/summary.js" => (JAVASCRIPT, include_str!("page/console/summary.js")),
+        _ => (TEXT, runbooks::text_at(path)?),
     };
     Some(response(StatusCode::OK, content_type, text))
 }
@@ -163,11 +190,17 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let parked = &snapshot.relay.parked;
     let to_parked_cause = |obstacle: &ObstacleStatus| ParkedCause {
         text: obstacle.describe(now),
+        reason: obstacle.reason.clone(),
+        sink: obstacle.sink.clone(),
         fix: obstacle.remediation(),
         event: obstacle.event.clone(),
         events: obstacle.events,
         destination: obstacle.destination.clone(),
         code: obstacle.code.clone(),
+    };
+    let link_runbook = |problem: Problem| {
+        let runbook_url = runbooks::url_for(&problem, &status.config.alerts.rules);
+        LinkedProblem { problem, runbook_url }
     };
     // Omit the gaps that a running backfill is closing.
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
@@ -181,6 +214,8 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         headline,
         lines: status_lines(&snapshot, previous_snapshot.as_ref()),
         unsettled_events: snapshot.relay.window_events,
+        undelivered_events: snapshot.relay.undelivered(),
+        topology: Topology::of(&status.config),
         room: WalUsage::of(&snapshot.monitor),
         traffic: with_parked(journal.traffic(), &parked.obstacles),
         gaps: gaps.top(MAX_LISTED_GAPS).collect(),
@@ -196,9 +231,10 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         backfill: snapshot.monitor.backfill,
         shard: (shard_count > 1).then_some(shard.index),
         shards: if is_monitor_failing { None } else { snapshot.monitor.shards },
-        problems: snapshot.problems,
+        problems: snapshot.problems.into_iter().map(link_runbook).collect(),
         alerts: snapshot.alerts,
         sinks: snapshot.relay.sinks,
+        paused: snapshot.relay.paused,
         group: snapshot.relay.group,
         name: snapshot.name,
         version: snapshot.version,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::EndpointState;
-use crate::primitives::metrics::LatencyHistogram;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::HourPoint;
 use crate::relay::report::state::SinkStatus;
@@ -23,8 +22,6 @@ struct Totals {
     at: Timestamp,
     /// The number of events that all sinks have delivered.
     delivered: u64,
-    /// The histogram of the time from an event's commit to its acknowledgement.
-    latencies: LatencyHistogram,
 }
 
 pub(super) async fn sample_forever(endpoint: &EndpointState) {
@@ -51,14 +48,13 @@ impl Totals {
     fn advance(&mut self, status: &Status, snapshot: &StatusSnapshot) -> Option<HourPoint> {
         let total_delivered = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
         let at = Timestamp::now();
-        let latencies = status.metrics.latencies();
-        let current = Self { at, delivered: total_delivered(&snapshot.relay.sinks), latencies };
+        let latencies = status.journal.take_latencies();
+        let current = Self { at, delivered: total_delivered(&snapshot.relay.sinks) };
         let previous = std::mem::replace(self, current);
         if previous.at == Timestamp::default() {
             return None;
         }
 
-        let latencies = self.latencies.since(&previous.latencies);
         // `monitor` is the latest report of the task that queries the database for the slot's statistics.
         let slot = snapshot.monitor.slot.as_ref();
         Some(HourPoint {

@@ -125,9 +125,16 @@ async fn every_file_that_the_web_ui_references_is_served() {
             head.contains("default-src 'none'") && !text.contains("http://localhost"),
             "{path}"
         );
-        // Follow every quoted name of a script or style sheet.
-        let files = text.split('"').filter(|it| it.ends_with(".js") || it.ends_with(".css"));
-        pending_paths.extend(files.map(|name| format!("/{}", name.trim_start_matches("./"))));
+        // Follow every quoted name of a script or style sheet. A browser does not load the types that JSDoc's `@import` names.
+        let (folder, _file) = path.rsplit_once('/').unwrap();
+        let lines = text.lines().filter(|line| !line.contains("@import"));
+        let quoted = lines.flat_map(|line| line.split('"'));
+        for name in quoted.filter(|it| it.ends_with(".js") || it.ends_with(".css")) {
+            pending_paths.push(match name.strip_prefix("../") {
+                Some(top_level_name) => format!("/{top_level_name}"),
+                None => format!("{folder}/{}", name.trim_start_matches("./")),
+            });
+        }
         fetched_files += 1;
     }
     // The web UI has at least five files, so a lower count means that the references were not followed.
