@@ -26,6 +26,7 @@ mod check;
 mod alerts;
 mod config;
 mod run;
+mod reload;
 mod status;
 mod parked;
 mod resend;
@@ -91,6 +92,8 @@ enum Command {
     Config(config::ConfigCommand),
     /// Run the relay until SIGTERM or SIGINT
     Run(run::RunArgs),
+    /// Apply an edited configuration file to a running relay, and wait for the outcome
+    Reload(reload::ReloadArgs),
     /// Show the status of a running relay: state, throughput, lag, sinks, and PostgreSQL's WAL headroom
     Status(status::StatusArgs),
     /// List, inspect, retry or skip events that could not be delivered
@@ -202,6 +205,7 @@ pub fn main() -> ExitCode {
         Command::Alerts(arguments) => alerts::run(arguments),
         Command::Config(command) => config::run(command),
         Command::Run(arguments) => run::run(arguments),
+        Command::Reload(arguments) => reload::run(arguments),
         Command::Status(arguments) => status::run(arguments),
         Command::Parked(arguments) => parked::run(arguments),
         Command::Resend(arguments) => resend::run(arguments),

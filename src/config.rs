@@ -11,6 +11,7 @@
 //! | `text`, `yaml`, `root` | Decode the file, parse its YAML, and call the parser of each section |
 //! | `field` | The typed accessors with which those parsers read a value |
 //! | `expand` | Expands the references `${env:…}` and `${file:…}` |
+//! | `file` | Holds the file's text for a reload, and parses only what a command needs to reach the relay |
 //! | `input` | Detects changes in the referenced files |
 //! | `lint`, `mistakes`, `unbraced` | Find values that are valid but probably not meant, such as `$NAME` without braces |
 //! | `inspect` | An [`Inspection`] is a lenient parse for `config validate` and `config test`, which tolerates unset variables |
@@ -43,6 +44,7 @@ mod inspect;
 mod json_schema;
 mod lint;
 mod root;
+mod file;
 pub mod route_test;
 mod kafka_token;
 mod logical;
@@ -112,6 +114,7 @@ pub use error::ConfigError;
 pub(crate) use error::{did_you_mean, most_similar};
 use expand::ParseContext;
 pub(crate) use expand::{escape_references, without_newline};
+pub use file::{ConfigFile, RelayAccess};
 pub use http::HttpTls;
 pub use http_sink::HttpSinkConfig;
 pub use input::WatchedFile;
@@ -281,9 +284,7 @@ impl Config {
 
     /// Reads and parses the file at `path`, with the process's environment variables. Stops at the first error.
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        let text = read_file(path)?;
-        let env = environment(shard_flag);
-        Ok(Self { shard_flag, ..Self::parse(&text, Some(path.to_owned()), &env)? })
+        ConfigFile::read(path)?.parse(shard_flag)
     }
 
     /// Parses `text`, which was read from `file`. A relative path in `${file:…}` is resolved against that file's

@@ -11,6 +11,7 @@
 //! | `/parked` | A POST acts on parked events: see [`operator`] |
 //! | `/parked/event` | One parked event, as JSON: see [`parked_event`] |
 //! | `/trace` | What happened to an event, as JSON: see [`trace`] |
+//! | `/reload` | A POST reloads the configuration, and a GET reports the outcome: see [`reload`] |
 //! | `/` | The web UI, which polls `/page.json` for its data: see [`page`] |
 //! | `/check` | A POST starts the checks of `pgoutbox check` for the web UI |
 //!
@@ -24,6 +25,7 @@ mod topology;
 mod page;
 mod parked_event;
 mod trace;
+mod reload;
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -233,6 +235,9 @@ async fn respond(
     // `operator` handles the requests that start an action, such as a POST to `/parked`.
     let mut response = if operator::handles_path(path) {
         operator::respond(request, addresses, endpoint).await
+    } else if path == reload::PATH {
+        let (head, _body) = request.into_parts();
+        reload::respond(&head, addresses, endpoint)
     } else if is_get && path == trace::PATH {
         let (head, _body) = request.into_parts();
         trace::respond(&head, endpoint).await

@@ -1,9 +1,9 @@
 //! Runs the relay for `pgoutbox run`, and replaces it with a new one whenever the configuration is reloaded.
 //!
-//! A reload is triggered by SIGHUP, by a change of a file that the configuration references, or, on a standby instance, by a new
-//! version in a schema registry. It is prepared on another thread while the current relay runs: the configuration is read, and
-//! the startup checks are run. Only then is the current relay drained and the next one started, so an invalid
-//! configuration changes nothing.
+//! A reload is triggered by SIGHUP, by `POST /reload`, by a change of a file that the configuration references, or, on a standby
+//! instance, by a new version in a schema registry. It is prepared on another thread while the current relay runs: the
+//! configuration is read, and the startup checks are run. Only then is the current relay drained and the next one started, so an
+//! invalid configuration changes nothing. [`Reloads`] records the outcome.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -22,9 +22,9 @@ use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{ControlReceiver, ControlRequest};
 use super::standby_schemas;
-use super::status::{ProblemTracker, Status};
+use super::status::{ProblemTracker, Reloads, Status};
 use crate::admin::validate;
-use crate::config::{Config, WatchedFile};
+use crate::config::{Config, ConfigFile, WatchedFile};
 use crate::net::otlp::SpanExport;
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
@@ -43,6 +43,7 @@ pub struct Service {
     monitor: Monitor,
     alerts: Alerts,
     server: Option<HttpServer>,
+    reloads: Reloads,
 }
 
 /// The relay of a reloaded configuration, which has passed its checks and is ready to take over.
@@ -52,7 +53,27 @@ struct PreparedRelay {
     listener: Option<TcpListener>,
     /// The certificate of its HTTP endpoint, or `None` for plain HTTP.
     certificate: Option<Arc<ServerCertificate>>,
+    /// The digest of its configuration file.
+    file_digest: String,
 }
+
+/// The reason why a reload was refused.
+struct Refusal {
+    failure: Failure,
+    /// The line of the configuration file that is at fault, if the parser named one.
+    line: Option<u32>,
+    /// The digest of the configuration file, or `None` if it is unknown.
+    file_digest: Option<String>,
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Self {
+        Self { failure, line: None, file_digest: None }
+    }
+}
+
+/// The task that runs [`prepare_reload`].
+type ReloadTask = JoinHandle<Result<PreparedRelay, Refusal>>;
 
 impl Service {
     /// Starts the monitor, the alerts and the HTTP endpoint before `relay` runs, so that a halt at startup is reported too.
@@ -64,10 +85,12 @@ impl Service {
         let config = &relay.config;
         let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
         let monitor = Monitor::start(relay);
+        let reloads = Reloads::default();
         let previous_alerts = None;
-        let (status, alerts) = start_reporting(relay, &monitor, certificate, previous_alerts);
+        let (status, alerts) =
+            start_reporting(relay, &monitor, &reloads, certificate, previous_alerts);
         let server = start_endpoint(listener, config.http_listen, status).await?;
-        Ok(Self { monitor, alerts, server })
+        Ok(Self { monitor, alerts, server, reloads })
     }
 
     /// Runs `relay`, and its successor after each reload, until a stop is requested or a relay ends by itself. The monitor
@@ -88,9 +111,11 @@ impl Service {
                 &config,
                 current_address,
                 &mut control_requests,
+                &self.reloads,
             ))
             .await?;
-            let Some(PreparedRelay { relay: next, listener, certificate }) = successor else {
+            let Some(PreparedRelay { relay: next, listener, certificate, file_digest }) = successor
+            else {
                 // The process is exiting, so wait until the remaining OpenTelemetry spans are sent. A reload does not wait for
                 // them, because a hanging collector would delay the next relay.
                 if let Some(export) = export {
@@ -114,8 +139,13 @@ impl Service {
 
             let config = &relay.config;
             self.monitor.switch_to(&relay);
-            let (status, alerts) =
-                start_reporting(&relay, &self.monitor, certificate, Some(&self.alerts));
+            let (status, alerts) = start_reporting(
+                &relay,
+                &self.monitor,
+                &self.reloads,
+                certificate,
+                Some(&self.alerts),
+            );
             self.alerts = alerts;
             info!("configuration reloaded");
 
@@ -134,6 +164,8 @@ impl Service {
                     });
                 }
             }
+            // This comes last, so that `/status` never shows an applied reload together with the previous relay's state.
+            self.reloads.record_applied(file_digest);
         }
     }
 }
@@ -159,6 +191,7 @@ fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
 fn start_reporting(
     relay: &Relay<AnyBackend>,
     monitor: &Monitor,
+    reloads: &Reloads,
     certificate: Option<Arc<ServerCertificate>>,
     previous_alerts: Option<&Alerts>,
 ) -> (Status, Alerts) {
@@ -180,6 +213,7 @@ fn start_reporting(
         requests: relay.request_sender(),
         journal: relay.journal.clone(),
         problems: ProblemTracker::default(),
+        reloads: reloads.clone(),
         certificate,
     };
     let alerts = Alerts::start(&relay.config, status.clone(), previous_alerts);
@@ -207,6 +241,7 @@ async fn run_until_stop_or_reload(
     config: &Config,
     current_address: Option<SocketAddr>,
     control_requests: &mut ControlReceiver,
+    reloads: &Reloads,
 ) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
@@ -214,8 +249,10 @@ async fn run_until_stop_or_reload(
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let _background_jobs =
         relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
-    let start_reload =
-        || tokio::spawn(prepare_reload(config.clone(), current_address, options.clone()));
+    let start_reload = || {
+        reloads.begin_attempt();
+        tokio::spawn(prepare_reload(config.clone(), current_address, options.clone()))
+    };
 
     let status = relay.status();
     let schemas = Arc::clone(&relay.schemas);
@@ -226,7 +263,8 @@ async fn run_until_stop_or_reload(
     let mut file_check_delay = FILE_CHECK_INTERVAL;
 
     loop {
-        let may_reload = pending_reload.is_none() && !*stop_requested.borrow();
+        let is_draining = *stop_requested.borrow();
+        let may_reload = pending_reload.is_none() && !is_draining;
         tokio::select! {
             biased;
             ended = &mut relay => return ended.map(|()| successor),
@@ -236,12 +274,15 @@ async fn run_until_stop_or_reload(
                     successor = None;
                     stop_requested.send_replace(true);
                 }
-                ControlRequest::Reload if *stop_requested.borrow() => {}
                 ControlRequest::Reload => {
-                    discard_reload(&mut pending_reload);
-                    pending_reload = Some(start_reload());
+                    reloads.request();
                 }
             },
+            // A request that arrives while this relay drains is left for its successor, whose file may already be outdated.
+            () = reloads.wait_for_request(), if !is_draining => {
+                discard_reload(&mut pending_reload);
+                pending_reload = Some(start_reload());
+            }
             () = wait_for_file_change(&config.watched_files, file_check_delay), if may_reload && !config.watched_files.is_empty() => {
                 // The longer delay takes effect only if this reload fails, since a successful one ends the loop.
                 file_check_delay = RELOAD_RETRY_INTERVAL;
@@ -260,7 +301,8 @@ async fn run_until_stop_or_reload(
                         successor = Some(ready);
                         stop_requested.send_replace(true);
                     }
-                    Err(failure) => {
+                    Err(Refusal { failure, line, file_digest }) => {
+                        reloads.record_refused(failure.clone(), line, file_digest);
                         metrics.reloads.with_label_values(&["refused"]).inc();
                         let fix = failure.known_fix().unwrap_or("");
                         warn!(%failure, fix, "the configuration was not reloaded; keeping the current one");
@@ -273,19 +315,39 @@ async fn run_until_stop_or_reload(
     }
 }
 
-/// Reads the configuration file again, creates its relay, and runs the startup checks. It also binds the new HTTP
-/// address, unless that overlaps `current_address`. `running` is the configuration of the current relay.
+/// Reads the configuration file again, and prepares its relay. `running` is the configuration of the current relay.
 async fn prepare_reload(
     running: Config,
     current_address: Option<SocketAddr>,
     options: Options,
+) -> Result<PreparedRelay, Refusal> {
+    let path = running.file.clone().unwrap_or_default();
+    info!(file = %path.display(), "reloading the configuration");
+    let file = ConfigFile::read(&path).map_err(Failure::from)?;
+
+    // The command line's `--shard` still applies.
+    let config = file.parse(running.shard_flag).map_err(|error| {
+        // Line 0 means that the mistake is not at one position in the file.
+        let line = (error.location.line > 0).then_some(error.location.line);
+        Refusal { failure: error.into(), line, file_digest: Some(file.digest()) }
+    })?;
+    Box::pin(prepare_relay(config, file.digest(), &running, current_address, options))
+        .await
+        .map_err(|failure| Refusal { failure, line: None, file_digest: Some(file.digest()) })
+}
+
+/// Creates the relay for `config`, and runs the startup checks. It also binds the new HTTP address, unless that overlaps
+/// `current_address`.
+async fn prepare_relay(
+    config: Config,
+    file_digest: String,
+    running: &Config,
+    current_address: Option<SocketAddr>,
+    options: Options,
 ) -> Result<PreparedRelay, Failure> {
-    let name = &running.name;
-    let file = running.file.clone().unwrap_or_default();
-    info!(file = %file.display(), "reloading the configuration");
-    // The command line's `--shard` still applies. A file with several shards is refused unless one of them is selected.
-    let config = Config::load(&file, running.shard_flag)?;
+    // A file with several shards is refused unless one of them is selected.
     config.require_shard_index()?;
+    let name = &running.name;
     if config.name != *name {
         let message = format!("a reload cannot change `name` from `{name}` to `{}`", config.name);
         let fix = "restart the relay; its name is used in metrics and database connections";
@@ -295,7 +357,7 @@ async fn prepare_reload(
     let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
     let backend = AnyBackend::new(&config)?;
     let mut next = Relay::new(config, backend, options)?;
-    next.check_reload(&running).await?;
+    next.check_reload(running).await?;
 
     let listener = match next.config.http_listen {
         Some(new) if current_address.is_none_or(|current| !addresses_overlap(new, current)) => {
@@ -306,7 +368,7 @@ async fn prepare_reload(
     // If there are several sinks, this starts them while the current relay still delivers. Starting an unreachable sink takes time,
     // during which the healthy sinks would otherwise get no events.
     next.connect_early().await?;
-    Ok(PreparedRelay { relay: next, listener, certificate })
+    Ok(PreparedRelay { relay: next, listener, certificate, file_digest })
 }
 
 /// Whether two addresses conflict, so that one can be bound only after the other is released.
@@ -316,7 +378,7 @@ fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Aborts the pending reload, if there is one. Otherwise, it could bind the HTTP address that the next reload needs.
-fn discard_reload(pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>) {
+fn discard_reload(pending_reload: &mut Option<ReloadTask>) {
     if let Some(task) = pending_reload.take() {
         task.abort();
     }
@@ -324,11 +386,11 @@ fn discard_reload(pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, F
 
 /// Waits for the result of [`prepare_reload`], or forever if no reload is pending.
 async fn wait_until_prepared(
-    pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>,
-) -> Result<PreparedRelay, Failure> {
+    pending_reload: &mut Option<ReloadTask>,
+) -> Result<PreparedRelay, Refusal> {
     match pending_reload {
         Some(task) => task.await.unwrap_or_else(|error| {
-            Err(Failure::transient("cannot validate the new configuration").cause(error))
+            Err(Failure::transient("cannot validate the new configuration").cause(error).into())
         }),
         None => std::future::pending().await,
     }
@@ -359,7 +421,7 @@ mod tests {
         let (resource, released) = tokio::sync::oneshot::channel::<()>();
         let task = tokio::spawn(async move {
             let _resource = resource;
-            std::future::pending::<Result<PreparedRelay, Failure>>().await
+            std::future::pending::<Result<PreparedRelay, Refusal>>().await
         });
 
         discard_reload(&mut Some(task));

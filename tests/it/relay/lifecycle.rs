@@ -7,6 +7,7 @@ mod health;
 mod idle;
 mod rate;
 mod reload;
+mod reload_command;
 mod replication_login;
 mod rollout;
 mod standby;

@@ -266,8 +266,13 @@ impl Relay {
 
     /// Rewrites the configuration file with `settings`, and sends SIGHUP.
     pub(crate) fn reload(&self, settings: &Settings) {
-        self.file.as_ref().unwrap().binary.configure(&settings.text());
+        self.rewrite_config(settings);
         self.signal("HUP");
+    }
+
+    /// Rewrites the configuration file with `settings`, without telling the relay.
+    pub(crate) fn rewrite_config(&self, settings: &Settings) {
+        self.file.as_ref().unwrap().binary.configure(&settings.text());
     }
 
     /// Sends later HTTP requests to the port in `settings`, for example after a reload has moved the endpoint.

@@ -1,0 +1,320 @@
+//! Implements `pgoutbox reload`, which makes a running relay read its configuration file again, and waits for the outcome.
+//!
+//! The command polls `/status`, which needs no token and so keeps answering when a reload changes `http.token`. Once the
+//! attempt has an outcome, `GET /reload` adds the error, and says whether the relay has read the same text as this command.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use hyper::{Response, StatusCode};
+use rustix::process::{Pid, Signal, kill_process};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::endpoint::{fetch_status, relay_at_url, request_failure};
+use super::screen::{print, print_note};
+use super::{ConfigArgs, duration, local_connect_address, output_failure, runtime};
+use crate::config::{ConfigFile, Credentials, HttpTls, RelayAccess};
+use crate::net::http_client::RelayPeer;
+use crate::primitives::advice;
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::unit::show_duration;
+use crate::relay::control::ParkedError;
+use crate::relay::report::state::State;
+use crate::service::status::{ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus};
+
+/// How often to ask the relay for the outcome.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const EXAMPLES: &str = "\
+The relay tests the new configuration while it keeps delivering, and keeps the current one if the test fails.
+Shards on this host are reloaded in turn, until one fails. Reload each standby or replica with its own `--url`.
+
+Exit codes: 0 once the new configuration has started; 2 if it is invalid; 1 if it is refused for another reason,
+if the relay's file differs from this one, or on a timeout.
+
+Examples:
+  pgoutbox reload -c orders.yaml
+  pgoutbox reload -c orders.yaml --url http://10.0.0.7:7432
+  pgoutbox reload -c orders.yaml --pid 4711";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct ReloadArgs {
+    #[command(flatten)]
+    config: ConfigArgs,
+    /// HTTP address of the relay, if it is not the file's `http.listen`
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Send SIGHUP to this relay process instead of an HTTP request; use it after changing the `http` section
+    #[arg(long, value_name = "PID", value_parser = parse_pid)]
+    pid: Option<Pid>,
+    /// Stop waiting after this timeout; the reload continues
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration)]
+    timeout: Duration,
+}
+
+/// Identifies the first attempt that reads the file after this command's request. A later one may replace it.
+#[derive(Clone, Copy)]
+enum AwaitedAttempt {
+    Number(u64),
+    /// A signal returns no number, but its receiver shares this command's clock.
+    StartedAfter(Timestamp),
+}
+
+/// The result of one poll.
+enum Progress {
+    /// There is no outcome yet. The failure says why, and is reported on a timeout.
+    Waiting(Failure),
+    /// The relay runs with the new configuration, and is in this state.
+    Started(State),
+    Failed(Failure),
+}
+
+pub(super) fn run(arguments: ReloadArgs) -> Result<ExitCode, Failure> {
+    advice::set_config_file(&arguments.config.config);
+    let file = ConfigFile::read(&arguments.config.config)?;
+    let access = file.parse_access(arguments.config.shard)?;
+    let file_digest = file.digest();
+
+    let runtime = runtime()?;
+    for url in select_urls(&arguments, &access)? {
+        let peer = RelayPeer {
+            credentials: access.token.clone().map(Credentials::Token),
+            tls: access.tls.as_ref().map(HttpTls::client_settings).unwrap_or_default(),
+            ..relay_at_url(&url, /* config */ None)?
+        };
+        let attempt = runtime.block_on(request_reload(&peer, &arguments, &access))?;
+        let state =
+            runtime.block_on(wait_for_outcome(&peer, attempt, &file_digest, arguments.timeout))?;
+
+        let state_name = state.name();
+        print(&format!("reloaded  the relay at {url}; its state is `{state_name}`\n"))
+            .map_err(output_failure)?;
+        if let State::Halted { reason, .. } | State::Blocked { reason } = &state {
+            print_note(reason);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the URL of each process to reload.
+fn select_urls(arguments: &ReloadArgs, access: &RelayAccess) -> Result<Vec<String>, Failure> {
+    if let Some(url) = &arguments.url {
+        return Ok(vec![url.clone()]);
+    }
+    if access.addresses.is_empty() {
+        return Err(Failure::configuration("cannot query the relay: `http.listen` is `off`")
+            .fix("send SIGHUP to the relay, and read the outcome in its log"));
+    }
+    if arguments.pid.is_some() && access.addresses.len() > 1 {
+        return Err(Failure::configuration(
+            "`--pid` names one process, but there are several shards",
+        )
+        .fix("add `--shard` with the index of that process"));
+    }
+
+    let scheme = if access.tls.is_some() { "https" } else { "http" };
+    let addresses = access.addresses.iter().copied().map(local_connect_address);
+    Ok(addresses.map(|address| format!("{scheme}://{address}")).collect())
+}
+
+async fn request_reload(
+    peer: &RelayPeer,
+    arguments: &ReloadArgs,
+    access: &RelayAccess,
+) -> Result<AwaitedAttempt, Failure> {
+    if let Some(pid) = arguments.pid {
+        let now = Timestamp::now();
+        kill_process(pid, Signal::HUP).map_err(|error| {
+            Failure::definite(format!("cannot send SIGHUP to process {}", pid.as_raw_nonzero()))
+                .cause(error)
+                .fix("check the process ID, and run the command as the relay's user or as root")
+        })?;
+        return Ok(AwaitedAttempt::StartedAfter(now));
+    }
+
+    let url = &peer.url;
+    let (document, _) = fetch_status(peer).await.map_err(|failure| {
+        failure.fix(
+            "check that the relay is running at this address; if you have changed `http.listen` or \
+             `http.tls`, add `--pid` with the relay's process ID",
+        )
+    })?;
+    if arguments.url.is_none() {
+        refuse_other_relay(url, &document, access)?;
+    }
+    require_reload_status(url, &document)?;
+
+    let response = peer.post_json("/reload", Bytes::from_static(b"{}")).await;
+    let response = response.map_err(|error| request_failure(url, error))?;
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let message = format!("the relay at `{url}` has a different `http.token` than the file");
+        return Err(Failure::definite(message)
+            .fix("run the command on the relay's host, and add `--pid` with its process ID"));
+    }
+    let accepted: ReloadAccepted = parse_response(url, &response)?;
+    Ok(AwaitedAttempt::Number(accepted.attempt))
+}
+
+/// Fails if `status` identifies another relay than the file does. All relays listen on the same port by default.
+fn refuse_other_relay(url: &str, status: &Value, access: &RelayAccess) -> Result<(), Failure> {
+    for (property, pointer, expected) in [
+        ("name", "/name", &access.name),
+        ("slot", "/source/slot", &access.slot),
+        ("group", "/group", &access.group),
+    ] {
+        if let Some(expected) = expected.as_deref()
+            && let Some(actual) = status.pointer(pointer).and_then(Value::as_str)
+            && actual != expected
+        {
+            let message = format!(
+                "the relay at `{url}` has {property} `{actual}`, but the file has `{expected}`"
+            );
+            let fix = if property == "name" {
+                "if it is the right relay, restart it; a reload cannot change `name`".to_owned()
+            } else {
+                format!("if it is the right relay, add `--url {url}`")
+            };
+            return Err(Failure::fixable(message).fix(fix));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if `status` comes from a version that does not report its reloads.
+fn require_reload_status(url: &str, status: &Value) -> Result<(), Failure> {
+    if status.get("reload").is_some() {
+        return Ok(());
+    }
+    Err(Failure::definite(format!("the relay at `{url}` is too old to report on a reload"))
+        .fix("send SIGHUP to the relay, and read the outcome in its log"))
+}
+
+/// Polls for up to `limit`, and returns the state in which the relay has started with the new configuration.
+async fn wait_for_outcome(
+    peer: &RelayPeer,
+    attempt: AwaitedAttempt,
+    file_digest: &str,
+    limit: Duration,
+) -> Result<State, Failure> {
+    let mut obstacle = Failure::transient(format!("the relay at `{}` is not responding", peer.url));
+    let poll_until_done = Box::pin(async {
+        loop {
+            match poll_progress(peer, attempt, file_digest).await {
+                Progress::Started(state) => return Ok(state),
+                Progress::Failed(failure) => return Err(failure),
+                Progress::Waiting(reason) => obstacle = reason,
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    });
+    if let Ok(outcome) = timeout(limit, poll_until_done).await {
+        return outcome;
+    }
+    let message = format!("timed out after {}: {obstacle}", show_duration(limit));
+    Err(Failure::transient(message).fix("read the outcome in the relay's log"))
+}
+
+async fn poll_progress(peer: &RelayPeer, attempt: AwaitedAttempt, file_digest: &str) -> Progress {
+    let url = &peer.url;
+    let waiting =
+        |what: &str| Progress::Waiting(Failure::transient(format!("the relay at `{url}` {what}")));
+
+    // If the reload changes `http.listen` or `http.tls`, the endpoint is unreachable until it has been applied.
+    let (document, status) = match fetch_status(peer).await {
+        Ok(answer) => answer,
+        Err(failure) => return Progress::Waiting(failure),
+    };
+    if let Err(failure) = require_reload_status(url, &document) {
+        return Progress::Failed(failure);
+    }
+
+    let reload = status.reload;
+    let has_begun = match attempt {
+        AwaitedAttempt::Number(number) => reload.attempt >= number,
+        AwaitedAttempt::StartedAfter(signal) => reload.started_at.is_some_and(|at| at >= signal),
+    };
+    if !has_begun {
+        return waiting("has not begun to reload");
+    }
+    if reload.outcome == Some(ReloadOutcome::Pending) {
+        return waiting("is still testing the configuration, or finishing its in-flight events");
+    }
+
+    let is_applied = reload.outcome == Some(ReloadOutcome::Applied);
+    let response = match peer.get(&format!("/reload?sha256={file_digest}")).await {
+        Ok(response) => response,
+        Err(error) => return Progress::Waiting(request_failure(url, error)),
+    };
+    let report: ReloadReport = match parse_response(url, &response) {
+        Ok(report) => report,
+        Err(failure) if is_applied => {
+            let context = "the relay has reloaded, but its file cannot be compared with this one";
+            return Progress::Failed(failure.while_doing(context));
+        }
+        // After a refusal, the relay still requires its previous token, so only the public part of the outcome is known.
+        Err(_) => ReloadReport { status: reload, ..ReloadReport::default() },
+    };
+    if report.status != reload {
+        return waiting("has begun another reload");
+    }
+    if report.is_same_file == Some(false) {
+        return Progress::Failed(different_file_failure(url, is_applied));
+    }
+    if !is_applied {
+        return Progress::Failed(refusal_failure(url, report));
+    }
+
+    match status.relay.state {
+        State::Starting { reason } | State::Stopping { reason } => {
+            waiting(&format!("has applied the configuration, but is not delivering: {reason}"))
+        }
+        state => Progress::Started(state),
+    }
+}
+
+fn different_file_failure(url: &str, is_applied: bool) -> Failure {
+    let verb = if is_applied { "applied" } else { "refused" };
+    Failure::fixable(format!("the relay at `{url}` has {verb} a file that differs from this one"))
+        .fix("update the relay's file, or wait until its ConfigMap is updated, and reload again")
+}
+
+/// Describes a refused reload. The failure's class selects the exit code.
+fn refusal_failure(url: &str, report: ReloadReport) -> Failure {
+    let ReloadStatus { outcome, line, .. } = report.status;
+    let cause = match (report.error, line) {
+        (Some(error), _) => error,
+        (None, Some(line)) => format!("line {line} is invalid; the relay's log has the error"),
+        (None, None) => "the relay's log has the error".to_owned(),
+    };
+    let is_invalid = outcome == Some(ReloadOutcome::Invalid);
+    let class = if is_invalid { FailureClass::Configuration } else { FailureClass::Fixable };
+    Failure::new(class, format!("the relay at `{url}` keeps its current configuration: {cause}"))
+        .fix(report.fix.unwrap_or_else(|| "correct the error, and reload again".to_owned()))
+}
+
+/// Parses a successful response from `/reload`, or returns the error that the relay has sent instead.
+fn parse_response<T: DeserializeOwned>(
+    url: &str,
+    response: &Response<Bytes>,
+) -> Result<T, Failure> {
+    let invalid_response = |error: serde_json::Error| {
+        Failure::definite(format!("invalid response from `{url}/reload`")).cause(error)
+    };
+    if response.status().is_success() {
+        return serde_json::from_slice(response.body()).map_err(invalid_response);
+    }
+    let error: ParkedError = serde_json::from_slice(response.body()).map_err(invalid_response)?;
+    Err(error.into_failure())
+}
+
+/// Parses the value of `--pid`. It must be positive, because any other number would signal a whole group of processes.
+fn parse_pid(text: &str) -> Result<Pid, &'static str> {
+    let number = text.parse::<i32>().ok().filter(|number| *number > 0);
+    number.and_then(Pid::from_raw).ok_or("expected a process ID")
+}
