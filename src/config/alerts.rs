@@ -32,6 +32,17 @@ pub struct AlertsConfig {
     pub labels: BTreeMap<String, String>,
     /// The effective rules. The default rules come first.
     pub rules: Vec<AlertRule>,
+    /// The directory or base URL of the runbooks, without a trailing slash.
+    pub runbooks: String,
+}
+
+impl AlertsConfig {
+    /// Returns the runbook of the first rule on `metric` that has one. If that rule is disabled, its default runbook applies.
+    pub fn runbook_of(&self, metric: AlertMetric) -> Option<String> {
+        let defaults = AlertRule::defaults(&self.runbooks);
+        let mut rules = self.rules.iter().chain(&defaults).filter(|rule| rule.metric == metric);
+        rules.find_map(|rule| rule.runbook_url.clone())
+    }
 }
 
 /// A rule that fires an alert while a metric is beyond a threshold.
@@ -112,14 +123,16 @@ pub(super) fn parse_alerts(field: &Field<'_>) -> Result<AlertsConfig, ConfigErro
     let alertmanagers =
         alertmanagers.iter().map(|field| parse_receiver(field, ReceiverKind::Alertmanager));
     let webhook = fields.get("webhook").map(|field| parse_receiver(field, ReceiverKind::Webhook));
-    Ok(AlertsConfig {
-        receivers: alertmanagers.chain(webhook).collect::<Result<_, _>>()?,
-        // The second argument of `read_or` is the default, written as in the file.
-        repeat: fields
-            .read_or("repeat", "1m", |field| field.duration_at_least(Duration::from_secs(1)))?,
-        labels: fields.read("labels", parse_labels)?.unwrap_or_default(),
-        rules: rule::parse_rules(&fields)?,
-    })
+    let receivers = alertmanagers.chain(webhook).collect::<Result<_, _>>()?;
+
+    // The second argument of `read_or` is the default, written as in the file.
+    let repeat =
+        fields.read_or("repeat", "1m", |field| field.duration_at_least(Duration::from_secs(1)))?;
+    let labels = fields.read("labels", parse_labels)?.unwrap_or_default();
+    let runbooks = fields.read_or("runbooks", "docs/runbooks", Field::non_empty_text)?;
+    let runbooks = runbooks.trim_end_matches('/').to_owned();
+    let rules = rule::parse_rules(&fields, &runbooks)?;
+    Ok(AlertsConfig { receivers, repeat, labels, rules, runbooks })
 }
 
 /// Parses a map from Prometheus label names to their values.

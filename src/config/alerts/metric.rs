@@ -94,6 +94,10 @@ pub enum AlertMetric {
     InactiveShards,
     /// This is 1 while a reshard is unfinished.
     Resharding,
+    /// The age of the oldest pause that has no expiry.
+    IndefinitePauseSeconds,
+    /// This is 1 from a refused reload until one succeeds.
+    ReloadRefused,
 }
 
 /// The unit of a metric, which determines how its thresholds are parsed and its values are displayed.
@@ -116,7 +120,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 48] = {
+const METRICS: [(AlertMetric, &str, Unit); 50] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -167,6 +171,8 @@ const METRICS: [(AlertMetric, &str, Unit); 48] = {
         (M::MonitorUp, "monitor_up", Unit::Flag),
         (M::InactiveShards, "inactive_shards", Unit::Count),
         (M::Resharding, "resharding", Unit::Flag),
+        (M::IndefinitePauseSeconds, "indefinite_pause_seconds", Unit::Seconds),
+        (M::ReloadRefused, "reload_refused", Unit::Flag),
     ]
 };
 
@@ -197,6 +203,7 @@ impl AlertMetric {
                     | Self::TableGaps
                     | Self::InactiveShards
                     | Self::Resharding
+                    | Self::IndefinitePauseSeconds
                     | Self::ManualTableGaps
                     | Self::UnaccountedRows
                     | Self::IncompleteKeys

@@ -47,7 +47,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 ///
 /// A boolean metric is 0 or 1. For `SlotWalStatus`, 0 is `reserved` and 1 is `extended`.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 41] = {
+const DEFAULTS: [DefaultRule; 43] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -92,6 +92,8 @@ const DEFAULTS: [DefaultRule; 41] = {
         ("PgoutboxMultiplePrimaries", "multiple-primaries", Critical, M::OtherPrimaries, Above, 0.0, 0.0, 120),
         ("PgoutboxShardInactive", "shard-inactive", Critical, M::InactiveShards, Above, 0.0, 0.0, 120),
         ("PgoutboxReshardUnfinished", "reshard-unfinished", Warning, M::Resharding, Above, 0.0, 0.0, 1800),
+        ("PgoutboxPauseForgotten", "pause-forgotten", Warning, M::IndefinitePauseSeconds, Above, HOUR, HOUR, 0),
+        ("PgoutboxReloadRefused", "reload-refused", Warning, M::ReloadRefused, Above, 0.0, 0.0, 120),
     ]
 };
 
@@ -116,9 +118,11 @@ impl AlertRule {
 
 /// Returns the effective rules of the `alerts` section. A configured rule that overrides a default takes its position,
 /// the other configured rules follow, and disabled rules are removed.
-pub(super) fn parse_rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> {
-    let runbooks = fields.read_or("runbooks", "docs/runbooks", Field::non_empty_text)?;
-    let defaults = AlertRule::defaults(runbooks.trim_end_matches('/'));
+pub(super) fn parse_rules(
+    fields: &Fields<'_>,
+    runbooks: &str,
+) -> Result<Vec<AlertRule>, ConfigError> {
+    let defaults = AlertRule::defaults(runbooks);
     let choices = [("on", true), ("off", false)];
     let has_defaults = fields.read_or("defaults", "on", |field| field.choice(&choices))?;
     let mut rules = if has_defaults { defaults.clone() } else { Vec::new() };

@@ -38,8 +38,8 @@ fn find_rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
 #[test]
 fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     let alerts = parse("  {}").unwrap();
-    // Of the 41 default rules, two apply only to Cassandra.
-    assert_eq!(alerts.rules.len(), 39);
+    // Of the 43 default rules, two apply only to Cassandra.
+    assert_eq!(alerts.rules.len(), 41);
     assert!(alerts.receivers.is_empty());
     let lag = find_rule(&alerts, "PgoutboxSlotLagSeconds");
     assert_eq!(
@@ -149,6 +149,7 @@ fn receivers_and_rules_are_parsed_with_all_their_settings() {
     assert_eq!(find_rule(&alerts, "PgoutboxSlotSafeWalBytes").severity, Severity::Warning);
     let halted = find_rule(&alerts, "PgoutboxHalted");
     assert_eq!(halted.runbook_url.as_deref(), Some("https://wiki/halted"));
+    assert_eq!(alerts.runbook_of(AlertMetric::Halted), halted.runbook_url);
     // One rule was disabled and two were added.
     assert!(alerts.rules.iter().all(|rule| rule.name != "PgoutboxSlotLagSeconds"));
     assert_eq!(alerts.rules.len(), postgres_defaults().len() + 1);

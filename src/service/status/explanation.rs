@@ -34,6 +34,26 @@ impl Explanation {
         Self { fix: fix.into(), ..self }
     }
 
+    /// Removes the details that only repeat earlier text, and each of `errors` after its first mention.
+    fn without_repetitions(self, errors: &[&str]) -> Self {
+        let mut stated = self.headline.clone();
+        let mut details = Vec::new();
+        for mut detail in self.details {
+            if stated.contains(&detail) {
+                continue;
+            }
+            for &error in errors {
+                if stated.contains(error) {
+                    detail = remove_error(&detail, error);
+                }
+            }
+            stated.push('\n');
+            stated.push_str(&detail);
+            details.push(detail);
+        }
+        Self { headline: self.headline, details, fix: self.fix }
+    }
+
     /// Takes the headline and the fix from the first advice, which is a cause with its fix, and lists the other causes as
     /// details. Returns `None` for an empty list.
     pub(super) fn from_advice_list(advice: Vec<Advice>) -> Option<Self> {
@@ -44,14 +64,21 @@ impl Explanation {
 }
 
 impl Readings {
-    /// Describes an alert on `metric`, beginning with its most likely cause.
+    /// Describes an alert on `metric`, beginning with its most likely cause. It states each error once.
     pub fn explain(&self, metric: M) -> Explanation {
+        let obstacles = self.relay.parked.obstacles.iter();
+        let errors: Vec<&str> = obstacles.map(|obstacle| obstacle.reason.as_str()).collect();
+        self.join_cause_and_symptom(metric).without_repetitions(&errors)
+    }
+
+    fn join_cause_and_symptom(&self, metric: M) -> Explanation {
         // `rule_value` is the metric's current value, as alert rules compare it with their thresholds.
         let formatted_value = metric.format_value(self.rule_value(metric).unwrap_or_default());
         // The symptom is `None` if the value is healthy, and for a metric such as `halted`, whose cause describes the alert fully.
         let describe_symptom = MetricDefinition::of(metric).symptom;
         let symptom = describe_symptom(self, &formatted_value);
-        let mut problems = Diagnosis::of(&self.relay, &self.monitor).causes_of(metric).into_iter();
+        let diagnosis = Diagnosis::of(&self.relay, &self.monitor, self.reload);
+        let mut problems = diagnosis.causes_of(metric).into_iter();
         let Some(problem) = problems.next() else {
             return symptom.unwrap_or_else(|| {
                 Explanation::new(format!("`{}` is {formatted_value}", metric.name()))
@@ -89,4 +116,11 @@ fn paraphrases_symptom(kind: ProblemKind, metric: M) -> bool {
         (ProblemKind::Parked | ProblemKind::CatchUp, M::ParkedEvents)
             | (ProblemKind::SlotLost, M::SlotWalStatus)
     )
+}
+
+/// Removes `error` from `text` where it is a whole clause that a colon joins to the rest.
+fn remove_error(text: &str, error: &str) -> String {
+    let text = text.strip_prefix(&format!("{error}: ")).unwrap_or(text);
+    let text = text.strip_suffix(&format!(": {error}")).unwrap_or(text);
+    text.replace(&format!(": {error};"), ";")
 }

@@ -53,6 +53,8 @@ impl MetricDefinition {
             M::Halted => relay::HALTED,
             M::InactiveShards => relay::INACTIVE_SHARDS,
             M::Resharding => relay::RESHARDING,
+            M::IndefinitePauseSeconds => relay::INDEFINITE_PAUSE_SECONDS,
+            M::ReloadRefused => relay::RELOAD_REFUSED,
             M::SlotConfirmedLagBytes => slot::SLOT_CONFIRMED_LAG_BYTES,
             M::SlotUnreadWalBytes => slot::SLOT_UNREAD_WAL_BYTES,
             M::SlotLagSeconds => slot::SLOT_LAG_SECONDS,
@@ -88,6 +90,9 @@ impl MetricDefinition {
 impl Readings {
     /// The value that rules compare with their threshold. It is `None` if unknown, and infinite if there is no limit to reach.
     pub fn rule_value(&self, metric: M) -> Option<f64> {
+        if self.is_delay_expected && measures_only_delay(metric) {
+            return Some(0.0);
+        }
         let definition = MetricDefinition::of(metric);
         let measured = (definition.value)(self);
         (definition.value_for_rules)(self, measured)
@@ -100,6 +105,8 @@ impl Readings {
         match metric {
             // The list is empty until the relay has reported its sinks.
             M::SinksDisconnected => self.relay.sinks.is_empty(),
+            // A relay that is starting may not have read the pauses yet.
+            M::IndefinitePauseSeconds => matches!(self.relay.state, State::Starting { .. }),
             M::Halted => {
                 // The default is the initial `Starting` state, in which the relay has not yet had the chance to halt again.
                 let has_just_started = self.relay.state == State::default();
@@ -119,6 +126,22 @@ impl Readings {
             _ => false,
         }
     }
+}
+
+/// Whether `metric` says only that events are late, as they must be while every sink is paused. A metric of WAL, disk space or
+/// the parking limits does not belong here.
+fn measures_only_delay(metric: M) -> bool {
+    matches!(
+        metric,
+        M::WindowEvents
+            | M::WindowBytes
+            | M::WindowFull
+            | M::UnsentEvents
+            | M::OldestUnacknowledgedSeconds
+            | M::SlotLagSeconds
+            | M::SecondsSinceConfirm
+            | M::ScheduleOverdueSeconds
+    )
 }
 
 /// Serves as `value_for_rules` for a metric whose rules check the measured value itself.

@@ -8,6 +8,7 @@
 use prometheus::{Error, GaugeVec, Opts};
 
 use super::figures::{MetricDefinition, one_if};
+use super::pauses::parked_without_pauses;
 use super::{RankedGaps, Readings};
 use crate::config::{AlertMetric as M, WAL_STATUSES};
 use crate::postgres::jobs::schedule::ScheduleStatus;
@@ -32,6 +33,7 @@ const COMMON_ALERT_METRICS: &[(M, &str)] = &[
     (M::ParkedShare, "Used fraction of the closer parking limit (events or bytes)"),
     (M::WindowBytes, "Memory held by unsettled events"),
     (M::OldestUnacknowledgedSeconds, "Age of the oldest unsettled commit"),
+    (M::ReloadRefused, "1 from a refused reload until one succeeds"),
 ];
 
 /// The alert metrics that are also gauges for a PostgreSQL source, with their help texts.
@@ -59,6 +61,7 @@ const POSTGRES_ALERT_METRICS: &[(M, &str)] = &[
     (M::AuditLagSeconds, "How far the audit is behind the published rows"),
     (M::InactiveShards, "Shards of the set without a running relay"),
     (M::Resharding, "1 while a reshard is unfinished"),
+    (M::IndefinitePauseSeconds, "Age of the oldest pause without an expiry"),
     (M::OtherPrimaries, "Other hosts of the URL that are primaries of the same cluster"),
 ];
 
@@ -74,6 +77,7 @@ pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
         let monitor = readings.sample().unwrap_or(&unknown);
         gauges.extend([
             alert_metric_gauges(POSTGRES_ALERT_METRICS, readings),
+            pause_gauges(&readings.relay),
             slot_gauges(monitor),
             server_gauges(monitor),
             gap_gauges(monitor),
@@ -140,6 +144,24 @@ fn relay_gauges(relay: &RelayStatus) -> Gauges {
             "1 after a topic was recreated or truncated",
             &|sink: &SinkStatus| !sink.recreated_topics.is_empty(),
         ),
+    ]
+}
+
+/// Builds the gauges with which the Prometheus rules ignore a paused sink and its events.
+fn pause_gauges(relay: &RelayStatus) -> Gauges {
+    let mut flags = Vec::new();
+    let mut events = Vec::new();
+    for sink in &relay.sinks {
+        let pause = relay.paused.iter().find(|pause| pause.sink == sink.name);
+        flags.push((sink.name.as_str(), one_if(pause.is_some())));
+        events.push((sink.name.as_str(), Some(pause.map_or(0.0, |pause| pause.events as f64))));
+    }
+    let other_events = parked_without_pauses(relay).events;
+    let parked = relay.parked.table().map(|table| table.events.saturating_sub(other_events));
+    vec![
+        labeled_gauge("sink_paused", "1 while an operator has paused the sink", "sink", flags),
+        labeled_gauge("paused_events", "Events that wait for a paused sink", "sink", events),
+        gauge("paused_parked_events", "Parked events that a pause explains", to_f64(parked)),
     ]
 }
 

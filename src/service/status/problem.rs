@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::Diagnosis;
 use super::{StatusSnapshot, Tone};
-use crate::config::Severity;
+use crate::config::{AlertMetric, AlertsConfig, Severity};
 use crate::primitives::advice::{Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Finding;
@@ -78,6 +78,38 @@ pub enum ProblemKind {
     Unknown,
 }
 
+impl ProblemKind {
+    /// Returns the metric whose runbook covers this kind of problem, if any does.
+    fn runbook_metric(self) -> Option<AlertMetric> {
+        Some(match self {
+            Self::SlotLost => AlertMetric::SlotWalStatus,
+            Self::Halted => AlertMetric::Halted,
+            Self::SourceUnreachable | Self::NotStreaming => AlertMetric::RelayActive,
+            Self::SinkDown => AlertMetric::SinksDisconnected,
+            Self::Blocked | Self::StateUnavailable => AlertMetric::SecondsSinceDelivery,
+            Self::ShardStopped => AlertMetric::InactiveShards,
+            Self::Gap | Self::Backfill => AlertMetric::ManualTableGaps,
+            Self::UnaccountedRows => AlertMetric::UnaccountedRows,
+            Self::UnreadRows => AlertMetric::UnreadBuckets,
+            Self::Parked | Self::MissingColumn | Self::CatchUp => AlertMetric::ParkedEvents,
+            Self::IncompleteKeys => AlertMetric::IncompleteKeys,
+            Self::TopicRecreated => AlertMetric::TopicsRecreated,
+            Self::ScheduleFailed => AlertMetric::ScheduleErrors,
+            Self::ScheduleOverdue => AlertMetric::ScheduleOverdueSeconds,
+            Self::Resharding => AlertMetric::Resharding,
+            Self::ReloadRefused => AlertMetric::ReloadRefused,
+            Self::Paused => AlertMetric::IndefinitePauseSeconds,
+            Self::Throttled => AlertMetric::WindowEvents,
+            Self::StaleSchemas
+            | Self::ReceiptsDiscarded
+            | Self::Retention
+            | Self::Alert
+            | Self::RenamedColumn
+            | Self::Unknown => return None,
+        })
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Problem {
     pub kind: ProblemKind,
@@ -110,7 +142,7 @@ impl ProblemTracker {
     /// Returns the problems in `status`, the most severe first. A problem that persists keeps its earliest start time.
     pub fn update(&self, status: &StatusSnapshot) -> Vec<Problem> {
         // The diagnosis finds the problems that the relay's status and the latest sample of the database show directly.
-        let diagnosis = Diagnosis::of(&status.relay, &status.monitor);
+        let diagnosis = Diagnosis::of(&status.relay, &status.monitor, status.reload);
         // Each firing alert is attached to the problem that causes it, or else becomes a problem of its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
         problems.extend(causes::retention_problem(status));
@@ -153,6 +185,13 @@ impl Problem {
     /// Replaces the fix. `None` keeps the default, which refers to `pgoutbox check`.
     fn with_fix(self, fix: impl Into<Option<String>>) -> Self {
         Self { fix: fix.into().unwrap_or(self.fix), ..self }
+    }
+
+    /// Links the problem to the configured runbook for its kind. A problem of the kind `Alert` keeps its alert's runbook.
+    pub(super) fn link_runbook(&mut self, alerts: &AlertsConfig) {
+        if let Some(metric) = self.kind.runbook_metric() {
+            self.runbook = alerts.runbook_of(metric);
+        }
     }
 
     /// Returns the tone, which determines the color in which the problem is shown.

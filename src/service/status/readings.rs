@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
+use super::pauses::unpaused_events;
+use super::reload::ReloadStatus;
 use crate::postgres::monitor::{SlotReport, SlotStatistics};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
@@ -16,6 +18,9 @@ use crate::relay::report::state::{RelayStatus, State};
 /// How long a relay counts as warming up after it first becomes active. After a reload, its delivery metrics look healthy until a faulty
 /// sink has reported its fault again, which happens within this time. Meanwhile, those metrics must not resolve a firing alert.
 const WARM_UP_SECONDS: f64 = 30.0;
+
+/// How long delays are still expected after every sink was paused. The rules in `deploy/prometheus` use the same duration.
+const RESUME_GRACE_SECONDS: f64 = 60.0;
 
 /// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock `time` is for display.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +38,9 @@ pub struct Readings {
     pub is_active: bool,
     /// Whether the relay has run too briefly to tell that its sinks work.
     pub is_warming_up: bool,
+    /// Whether every sink is paused, or was so recently that the relay has had no time to advance.
+    pub is_delay_expected: bool,
+    pub reload: ReloadStatus,
     /// When the readings were taken.
     pub time: Timestamp,
     /// The number of outbox tables with daily partitions that have none for tomorrow.
@@ -41,7 +49,7 @@ pub struct Readings {
     pub seconds_since_delivery: f64,
     /// How long the confirmed position has stood still although there is WAL past it.
     pub seconds_since_confirm: f64,
-    /// The delivery failures of the last minute by sink and reason, the most frequent first.
+    /// The delivery failures of the last minute by sink and reason, the most frequent first. Paused sinks are left out.
     pub failures: Vec<FailureCount>,
 }
 
@@ -50,6 +58,8 @@ pub struct Readings {
 pub struct History {
     /// When the relay first became active.
     first_active_at: Option<Moment>,
+    /// The last time at which every sink was paused.
+    fully_paused_at: Option<Moment>,
     /// The number of delivered events, and since when it has been unchanged. It is `None` while no event waits.
     delivered: Option<(u64, Moment)>,
     /// The confirmed position, and since when it has been unchanged. It is `None` while it is not expected to advance.
@@ -96,7 +106,7 @@ impl History {
     ) -> Readings {
         let delivered = relay.sinks.iter().map(|sink| sink.delivered).sum();
         // The time since a delivery counts only while events wait. Passing `None` to `seconds_unchanged` resets it.
-        let delivered = (relay.undelivered() > 0).then_some(delivered);
+        let delivered = (unpaused_events(&relay) > 0).then_some(delivered);
 
         // A relay on standby has no position of its own.
         let has_position =
@@ -114,12 +124,21 @@ impl History {
         // A streaming or standby relay without undelivered events has no delivery that could still fail, so it needs no warm-up.
         let is_idle = relay.state.is_ready() && relay.undelivered() == 0;
 
+        if relay.is_every_sink_paused() {
+            self.fully_paused_at = Some(now);
+        }
+        let is_delay_expected =
+            self.fully_paused_at.is_some_and(|at| now.seconds_since(at) < RESUME_GRACE_SECONDS);
+        let mut failures = self.failures_of_last_minute(failures, now);
+        failures.retain(|count| !relay.is_paused(&count.sink));
+
         Readings {
+            is_delay_expected,
             is_warming_up: !is_idle && has_just_started,
             time: now.time,
             seconds_since_delivery: seconds_unchanged(&mut self.delivered, delivered, now),
             seconds_since_confirm: seconds_unchanged(&mut self.confirmed, confirmed, now),
-            failures: self.failures_of_last_minute(failures, now),
+            failures,
             relay,
             monitor,
             is_active,

@@ -25,7 +25,7 @@ pub struct Relation {
 /// `status` to list them. The alert's text names them only if none of [`Relation::causes`] is present.
 pub enum LatentCauses {
     None,
-    /// Sinks that have begun to fail.
+    /// Sinks that have begun to fail, or are paused.
     Sinks,
     /// A standby server that the walsender waits for or, less likely, sinks that have begun to fail.
     StandbyAndSinks,

@@ -1,4 +1,4 @@
-//! Defines the alert metrics of the relay itself: its window, parked events, sinks and shards.
+//! Defines the alert metrics of the relay itself: its window, parked events, sinks, shards, pauses and reloads.
 //!
 //! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
 //! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
@@ -20,8 +20,11 @@ use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::report::state::State;
+use crate::relay::report::state::{ParkedStatus, State};
 use crate::service::status::explanation::MAX_LISTED_ITEMS;
+use crate::service::status::pauses::{
+    oldest_indefinite_pause, parked_without_pauses, unpaused_events, unpaused_sinks,
+};
 use crate::service::status::{
     Explanation, ProblemKind as Kind, Readings, oldest_unsettled_seconds,
 };
@@ -61,22 +64,32 @@ pub(super) const WINDOW_FULL: MetricDefinition = MetricDefinition {
 
 pub(super) const PARKED_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.table()?.events as f64),
-    value_for_rules: zero_after_handover,
-    symptom: |readings, _| Some(explain_parked_totals(readings)),
+    value_for_rules: |readings, _| {
+        let parked = parked_without_pauses(&readings.relay);
+        zero_after_handover(readings, parked.table().map(|table| table.events as f64))
+    },
+    symptom: |readings, _| {
+        Some(explain_parked_totals(readings, &parked_without_pauses(&readings.relay)))
+    },
     relation: Relation::REJECTION,
 };
 
 pub(super) const PARKED_BYTES: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.table()?.bytes as f64),
     value_for_rules: zero_after_handover,
-    symptom: |readings, _| Some(explain_parked_totals(readings)),
+    symptom: |readings, _| Some(explain_parked_totals(readings, &readings.relay.parked)),
     relation: Relation::REJECTION,
 };
 
 pub(super) const PARKED_KEYS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.table()?.keys as f64),
-    value_for_rules: zero_after_handover,
-    symptom: |readings, _| Some(explain_parked_totals(readings)),
+    value_for_rules: |readings, _| {
+        let parked = parked_without_pauses(&readings.relay);
+        zero_after_handover(readings, parked.table().map(|table| table.keys as f64))
+    },
+    symptom: |readings, _| {
+        Some(explain_parked_totals(readings, &parked_without_pauses(&readings.relay)))
+    },
     relation: Relation::REJECTION,
 };
 
@@ -91,7 +104,7 @@ pub(super) const PARKED_SHARE: MetricDefinition = MetricDefinition {
 /// Counts the events that are held in memory, because they or an earlier event of their key were rejected.
 pub(super) const WAITING_EVENTS: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.relay.parked.waiting as f64),
-    value_for_rules: measured_value,
+    value_for_rules: |readings, _| Some(parked_without_pauses(&readings.relay).waiting as f64),
     symptom: |readings, formatted_value| {
         let headline = format!("{formatted_value} events are waiting in memory");
         Some(explain_rejection(readings, headline))
@@ -113,7 +126,7 @@ pub(super) const SECONDS_SINCE_DELIVERY: MetricDefinition = MetricDefinition {
     value: |readings| Some(readings.seconds_since_delivery),
     value_for_rules: measured_value,
     symptom: |readings, formatted_value| {
-        let events = readings.relay.undelivered();
+        let events = unpaused_events(&readings.relay);
         let headline = format!(
             "no event has been acknowledged for {formatted_value} although {events} are waiting"
         );
@@ -156,7 +169,7 @@ pub(super) const FAILURES_PER_MINUTE: MetricDefinition = MetricDefinition {
 
 pub(super) const SINKS_DISCONNECTED: MetricDefinition = MetricDefinition {
     value: |readings| {
-        Some(readings.relay.sinks.iter().filter(|sink| !sink.connected).count() as f64)
+        Some(unpaused_sinks(&readings.relay).filter(|sink| !sink.connected).count() as f64)
     },
     value_for_rules: measured_value,
     symptom: no_symptom,
@@ -169,7 +182,7 @@ pub(super) const SINKS_DISCONNECTED: MetricDefinition = MetricDefinition {
 
 pub(super) const SINKS_BLOCKED: MetricDefinition = MetricDefinition {
     value: |readings| {
-        let connected = readings.relay.sinks.iter().filter(|sink| sink.connected);
+        let connected = unpaused_sinks(&readings.relay).filter(|sink| sink.connected);
         Some(connected.filter(|sink| readings.relay.is_blocked(sink)).count() as f64)
     },
     value_for_rules: measured_value,
@@ -243,6 +256,25 @@ pub(super) const RESHARDING: MetricDefinition = MetricDefinition {
     relation: Relation::new(&[Kind::Resharding], "unused slots may retain WAL"),
 };
 
+pub(super) const INDEFINITE_PAUSE_SECONDS: MetricDefinition = MetricDefinition {
+    value: |readings| {
+        let pause = oldest_indefinite_pause(&readings.relay);
+        Some(pause.map_or(0.0, |pause| readings.time.seconds_since(pause.since)))
+    },
+    value_for_rules: measured_value,
+    symptom: |_, formatted_value| {
+        Some(Explanation::new(format!("the pause has lasted {formatted_value} and has no expiry")))
+    },
+    relation: Relation::new(&[Kind::Paused], EVENTS_DELAYED),
+};
+
+pub(super) const RELOAD_REFUSED: MetricDefinition = MetricDefinition {
+    value: |readings| one_if(readings.reload.refused_since.is_some()),
+    value_for_rules: measured_value,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::ReloadRefused], "the relay keeps its previous configuration"),
+};
+
 /// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. Only the active relay knows the parked
 /// events, and an unknown value would keep their alerts firing on the standby.
 fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
@@ -261,8 +293,7 @@ fn changed_topics(readings: &Readings) -> impl Iterator<Item = &String> {
     readings.relay.sinks.iter().flat_map(|sink| &sink.changed_topics)
 }
 
-fn explain_parked_totals(readings: &Readings) -> Explanation {
-    let parked = &readings.relay.parked;
+fn explain_parked_totals(readings: &Readings, parked: &ParkedStatus) -> Explanation {
     let events = counted(parked.events, "event");
     let keys = counted(parked.keys, "key");
     let bytes = show_bytes(parked.bytes as f64);
@@ -286,7 +317,7 @@ fn explain_parking_limits(readings: &Readings) -> Explanation {
 
 /// Describes parked or waiting events, with what keeps them from being delivered or stored.
 fn explain_rejection(readings: &Readings, headline: String) -> Explanation {
-    let parked = &readings.relay.parked;
+    let parked = parked_without_pauses(&readings.relay);
     // An obstacle is a destination that rejects events for one reason.
     let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.describe(readings.time));
     let write_failure = parked.failure.as_ref().map(|it| format!("cannot park events: {it}"));

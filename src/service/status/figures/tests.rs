@@ -348,7 +348,7 @@ fn the_alert_on_parked_events_names_the_rejection() {
         explanation.headline,
         "writing to topic `refund` is not allowed: 43 events are parked"
     );
-    insta::assert_snapshot!(explanation.details[0], @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`: writing to topic `refund` is not allowed");
+    insta::assert_snapshot!(explanation.details[0], @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`");
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 
     // A limit of 0 means that the parking table has not been read, or does not exist.
@@ -653,7 +653,8 @@ fn every_metric_has_a_specific_explanation() {
         r#"[{"server": "a", "copy": "missing"}, {"server": "b", "copy": "primary"}]"#,
     )
     .unwrap();
-    let readings = Readings { is_active: false, ..readings_of(relay, slot) };
+    let mut readings = Readings { is_active: false, ..readings_of(relay, slot) };
+    readings.reload.refused_since = Some(readings.time);
 
     // No headline may be the generic "`metric` is value". Two metrics have no fault to explain here: `MonitorUp`, because the other
     // metrics need a working monitor, and `ScheduleErrors`, because this status has no schedule table.

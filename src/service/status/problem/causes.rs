@@ -14,10 +14,14 @@ use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::{ColumnReport, SlotReport, SlotStatistics};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
-use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};
+use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST, RELOAD, RESUME};
+use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
+use crate::relay::pause::PausedSink;
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus, State};
 use crate::report::lag::UnreadStatus;
+use crate::service::status::pauses::unpaused_sinks;
+use crate::service::status::reload::ReloadStatus;
 use crate::service::status::{RankedGaps, StatusSnapshot};
 
 const EFFECT_DELIVERY_STOPPED: &str = "no events are delivered; they wait in the database";
@@ -28,14 +32,19 @@ const NO_ACTION: &str = "no action is needed";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// Returns the current problems, unranked, except for that of [`retention_problem`], which needs the whole status.
-pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
+pub(super) fn find(
+    relay: &RelayStatus,
+    monitor: &SlotReport,
+    reload: ReloadStatus,
+) -> Vec<Problem> {
     // The report of a failing monitor still has its last sample, which may be outdated and is therefore ignored.
     let unknown = SlotReport::default();
     let sample = if monitor.lag.failure.is_none() { monitor } else { &unknown };
 
     let state = state_problem(relay, monitor)
         .map(|problem| Problem { since: relay.state_since, ..problem });
-    let sinks = relay.sinks.iter().map(|sink| sink_outage(relay, sink).or_else(|| throttled(sink)));
+    let sinks =
+        unpaused_sinks(relay).map(|sink| sink_outage(relay, sink).or_else(|| throttled(sink)));
     let relay_problems = [
         // A lost slot explains the relay's state, so it replaces that problem.
         lost_slot(relay, sample).or(state),
@@ -46,12 +55,17 @@ pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
         catch_up(relay),
         recreated_topic(relay),
         stale_schemas(relay),
+        refused_reload(reload),
     ];
 
     let mut problems: Vec<Problem> = relay_problems.into_iter().chain(sinks).flatten().collect();
     problems.extend(database_problems(sample));
     problems.extend(column_problems(&sample.columns));
     problems.extend(sample.schedules.iter().flat_map(schedule_problems).flatten());
+    problems.extend(relay.paused.iter().map(|pause| paused_sink(relay, pause)));
+    if relay.is_every_sink_paused() {
+        problems.retain(|problem| problem.kind != Kind::ScheduleOverdue);
+    }
     problems
 }
 
@@ -159,8 +173,10 @@ fn is_database_unavailable(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     monitor.lag.failure.is_some() && !has_other_cause
 }
 
+/// Whether some sinks should be delivering, and all of those are down.
 fn is_total_outage(relay: &RelayStatus) -> bool {
-    !relay.sinks.is_empty() && relay.sinks.iter().all(|sink| sink.outage().is_some())
+    unpaused_sinks(relay).next().is_some()
+        && unpaused_sinks(relay).all(|sink| sink.outage().is_some())
 }
 
 fn sink_outage(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
@@ -188,6 +204,46 @@ fn sink_outage(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
     })
 }
 
+/// Reports a pause. An outage of the paused sink is expected during maintenance, so it is only a detail.
+fn paused_sink(relay: &RelayStatus, pause: &PausedSink) -> Problem {
+    let mut cause = format!("sink `{}` is paused", pause.sink);
+    if !pause.operator.is_empty() {
+        cause.push_str(&format!(" by {}", pause.operator));
+    }
+    if let Some(until) = pause.until {
+        cause.push_str(&format!(" until {}", until.format_to_minute(Timestamp::now())));
+    }
+    if let Some(reason) = &pause.reason {
+        cause.push_str(&format!(" ({reason})"));
+    }
+
+    let effect = match relay.is_every_sink_paused() {
+        true => EFFECT_DELIVERY_STOPPED,
+        false => "events for this sink wait or are parked",
+    };
+    let resume = RESUME.with_args(["--sink", pause.sink.as_str()]);
+    let outage = relay.outage_of(&pause.sink);
+    Problem {
+        subject: Some(pause.sink.clone()),
+        since: pause.since,
+        detail: outage.map(|outage| format!("the sink is also unavailable: {}", outage.reason)),
+        fix: format!("to end the pause: `{resume}`"),
+        ..Problem::new(Kind::Paused, Info, cause, effect)
+    }
+}
+
+/// Reports a refused reload without its error, which can quote the configuration file, while `/status` is public.
+fn refused_reload(reload: ReloadStatus) -> Option<Problem> {
+    let since = reload.refused_since?;
+    let cause = match reload.line {
+        Some(line) => format!("a reload was refused because of line {line} of the configuration"),
+        None => "a reload of the configuration was refused".to_owned(),
+    };
+    let effect = "the relay keeps its previous configuration, and its next start may fail";
+    let fix = format!("`{RELOAD}` and the log show the error; correct it, and reload again");
+    Some(Problem { since, fix, ..Problem::new(Kind::ReloadRefused, Warning, cause, effect) })
+}
+
 fn throttled(sink: &SinkStatus) -> Option<Problem> {
     let cause = format!("sink `{}` is throttled: {}", sink.name, sink.throttled.as_ref()?);
     let effect = "events flow at its rate; with a full window, so do those of other sinks";
@@ -212,7 +268,7 @@ fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
 
 /// Reports the progress of the obstacles that are catching up.
 fn catch_up(relay: &RelayStatus) -> Option<Problem> {
-    let obstacles = relay.parked.obstacles.iter();
+    let obstacles = relay.parked.obstacles.iter().filter(|it| !relay.is_paused(&it.sink));
     let recovered = obstacles
         .filter(|obstacle| obstacle.catching_up && relay.outage_of(&obstacle.sink).is_none());
     let events: u64 = recovered.map(|obstacle| obstacle.events).sum();
@@ -235,11 +291,11 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem::new(Kind::CatchUp, Info, cause, EFFECT_KEYS_WAIT).with_fix(fix.to_owned()))
 }
 
-/// Reports the held and parked events that no other problem covers. It omits those of a sink that is down, those of a
+/// Reports the held and parked events that no other problem covers. It omits those of a sink that is down or paused, those of a
 /// catch-up, and those that already block or halt the relay.
 fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     let mut parked = relay.parked.clone();
-    parked.obstacles.retain(|obstacle| !obstacle.catching_up);
+    parked.obstacles.retain(|obstacle| !obstacle.catching_up && !relay.is_paused(&obstacle.sink));
     parked.obstacles.retain(|obstacle| {
         // `halts` means that the route has `refused: halt`. A relay is ready while it streams or is a standby.
         let stops_relay = obstacle.halts && !relay.state.is_ready();
@@ -257,11 +313,19 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
 
     let list_hint =
         (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
+    // `main_obstacle` finds the error code that affects the most events, and returns the largest obstacle with that code.
+    let main = parked.main_obstacle()?;
+    // The event is named by its ID, because an ordering key can be personal data, and `/status` is public.
+    let effect = match main.event.as_str() {
+        event if main.keys == 1 && parked.obstacles.len() == 1 && !event.is_empty() => {
+            format!("later events with the same ordering key wait behind event `{event}`")
+        }
+        _ => EFFECT_KEYS_WAIT.to_owned(),
+    };
     Some(Problem {
         since: parked.obstacles.first()?.since,
-        // `main_obstacle` finds the error code that affects the most events, and returns the largest obstacle with that code.
-        fix: parked.main_obstacle()?.remediation() + &list_hint.unwrap_or_default(),
-        ..Problem::new(Kind::Parked, Warning, parked.summary()?, EFFECT_KEYS_WAIT)
+        fix: main.remediation() + &list_hint.unwrap_or_default(),
+        ..Problem::new(Kind::Parked, Warning, parked.summary()?, &effect)
     })
 }
 
@@ -295,6 +359,9 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
         }
         _ if is_total_outage(relay) => {
             ("paused", "restore the broker; the backfill then continues")
+        }
+        _ if relay.is_every_sink_paused() => {
+            ("paused", "end the pause; the backfill then continues")
         }
         (_, 0) => (
             "running",

@@ -12,6 +12,8 @@ use crate::postgres::monitor::SlotReport;
 use crate::relay::report::state::{BudgetState, RelayStatus, SinkStatus};
 use crate::service::status::AlertStatus;
 use crate::service::status::figures::{LatentCauses, MetricDefinition, Relation};
+use crate::service::status::pauses::{oldest_indefinite_pause, unpaused_sinks};
+use crate::service::status::reload::ReloadStatus;
 
 /// The problems that a relay and its monitor show at one moment.
 pub struct Diagnosis<'a> {
@@ -21,8 +23,8 @@ pub struct Diagnosis<'a> {
 }
 
 impl<'a> Diagnosis<'a> {
-    pub fn of(relay: &'a RelayStatus, monitor: &'a SlotReport) -> Self {
-        Self { relay, monitor, problems: causes::find(relay, monitor) }
+    pub fn of(relay: &'a RelayStatus, monitor: &'a SlotReport, reload: ReloadStatus) -> Self {
+        Self { relay, monitor, problems: causes::find(relay, monitor, reload) }
     }
 
     /// Returns the problems that explain an alert on `metric`, the most likely first.
@@ -34,11 +36,11 @@ impl<'a> Diagnosis<'a> {
         }
         match relation.latent {
             LatentCauses::None => Vec::new(),
-            LatentCauses::Sinks => self.failing_sinks(metric),
+            LatentCauses::Sinks => self.failing_or_paused_sinks(metric),
             LatentCauses::StandbyAndSinks => {
                 // The walsender may be waiting for a standby server in `synchronized_standby_slots`.
                 let standby = latent::awaited_standby(self.monitor);
-                standby.into_iter().chain(self.failing_sinks(metric)).collect()
+                standby.into_iter().chain(self.failing_or_paused_sinks(metric)).collect()
             }
             LatentCauses::Transactions => {
                 self.monitor.holding.iter().map(latent::open_transaction).collect()
@@ -91,10 +93,16 @@ impl<'a> Diagnosis<'a> {
         let fix = alert.fix.clone().or(runbook);
         // The alert becomes a problem of its own. `relation.effect` is a text that says what it means for delivery.
         let problem = Problem::new(Kind::Alert, severity, condition, relation.effect).with_fix(fix);
+        // The description begins with the condition, which is already the problem's cause.
+        let detail = alert.description.as_deref().map(|description| {
+            let rest = description.strip_prefix(condition.as_str()).unwrap_or(description);
+            rest.trim_start_matches([':', ' ']).to_owned()
+        });
         self.problems.push(Problem {
             subject,
             since: alert.since.unwrap_or(problem.since),
-            detail: alert.description.clone(),
+            detail,
+            runbook: alert.runbook_url.clone(),
             alerts: vec![alert.name.clone()],
             ..problem
         });
@@ -111,7 +119,7 @@ impl<'a> Diagnosis<'a> {
         {
             on_server.push(latent::open_transaction(oldest));
         }
-        let sinks = self.failing_sinks(metric);
+        let sinks = self.failing_or_paused_sinks(metric);
 
         // Once the WAL budget makes the relay park events, the slot advances despite a sink's outage. A cause on the server is
         // then the more likely one.
@@ -124,9 +132,12 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    fn failing_sinks(&self, metric: M) -> Vec<Problem> {
-        let sinks = self.relay.sinks.iter().filter(|sink| concerns_sink(metric, sink));
-        sinks.filter_map(latent::failing_sink).collect()
+    /// Returns the sinks that have begun to fail, and then the paused ones. A pause is only a latent cause, so that an alert about
+    /// its consequences is listed as a problem of its own.
+    fn failing_or_paused_sinks(&self, metric: M) -> Vec<Problem> {
+        let sinks = unpaused_sinks(self.relay).filter(|sink| concerns_sink(metric, sink));
+        let pauses = self.related_problems(metric, &[Kind::Paused]);
+        sinks.filter_map(latent::failing_sink).chain(pauses).collect()
     }
 
     fn related_problems(&self, metric: M, kinds: &[Kind]) -> Vec<Problem> {
@@ -148,13 +159,41 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Whether `problem`, whose kind is among the possible causes of `metric`, applies to it. That is always so, except that the
-    /// outage of a sink applies only if the metric counts that sink. The `subject` of such a problem is the sink's name.
+    /// outage or pause of a sink applies only if the metric counts that sink. The `subject` of such a problem is the sink's name.
     fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
-        if problem.kind != Kind::SinkDown {
-            return true;
+        let name = problem.subject.as_deref().unwrap_or_default();
+        match problem.kind {
+            Kind::SinkDown => {
+                self.relay.sinks.iter().any(|sink| sink.name == name && concerns_sink(metric, sink))
+            }
+            Kind::Paused => self.concerns_pause(metric, name),
+            _ => true,
         }
-        let name = problem.subject.as_ref();
-        self.relay.sinks.iter().any(|sink| Some(&sink.name) == name && concerns_sink(metric, sink))
+    }
+
+    /// Whether the pause of `sink` can contribute to `metric`.
+    fn concerns_pause(&self, metric: M, sink: &str) -> bool {
+        let relay = self.relay;
+        match metric {
+            M::IndefinitePauseSeconds => {
+                oldest_indefinite_pause(relay).is_some_and(|pause| pause.sink == sink)
+            }
+            M::ParkedShare | M::ParkedBytes => {
+                relay.paused.iter().any(|pause| pause.sink == sink && pause.events > 0)
+            }
+            // The rules on these metrics ignore a paused sink.
+            M::SinksDisconnected
+            | M::SinksBlocked
+            | M::FailuresPerMinute
+            | M::ParkedEvents
+            | M::ParkedKeys
+            | M::WaitingEvents => false,
+            // A pause causes lag only while it holds back the confirmed position, which its parked events do not.
+            _ => {
+                relay.is_every_sink_paused()
+                    || relay.blocked_by.as_ref().is_some_and(|event| event.sink == sink)
+            }
+        }
     }
 }
 

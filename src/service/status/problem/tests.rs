@@ -111,3 +111,21 @@ fn the_fix_for_overdue_events_depends_on_the_sqlstate() {
     // An error without an SQLSTATE gets the general fix.
     assert!(fix("see the column `error`").ends_with("retried automatically"));
 }
+
+#[test]
+fn a_refused_reload_is_a_problem_that_names_its_line() {
+    let reload = json!({"refused_since": Timestamp::from_micros(1), "line": 7});
+    let status =
+        status(json!({"state": "streaming", "reload": reload}), &[("reload_refused", "warning")]);
+    assert_eq!(ranked_problems(&status), ["Warning ReloadRefused reload_refused"]);
+    assert!(ProblemTracker::default().update(&status)[0].cause.contains("line 7"));
+}
+
+#[test]
+fn the_detail_of_an_alert_does_not_repeat_its_cause() {
+    let mut status = status(json!({"state": "streaming"}), &[("slot_lag_seconds", "warning")]);
+    status.alerts[0].description = Some("too high: event `7` is late".to_owned());
+    let problem = ProblemTracker::default().update(&status).remove(0);
+    assert_eq!(problem.cause, "too high");
+    assert_eq!(problem.detail.as_deref(), Some("event `7` is late"));
+}
