@@ -5,7 +5,7 @@
 
 mod set;
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::admin::shards::slot_statistics;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
-use crate::service::status::{StatusSnapshot, slot_summary, status_lines};
+use crate::service::status::{StatusSnapshot, short_status_lines, slot_summary, status_lines};
 
 /// The address of a relay that does not set `http.listen`.
 const DEFAULT_RELAY_URL: &str = "http://127.0.0.1:7432";
@@ -30,6 +30,7 @@ const DEFAULT_RELAY_URL: &str = "http://127.0.0.1:7432";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
+On a terminal, shows the state, each problem with its fix, and the main figures. A pipe gets every line.
 Queries the relay's /status endpoint twice, 1 s apart, to calculate rates (once with --json).
 If the relay is down, reads the lag of its slot from the database.
 
@@ -60,10 +61,40 @@ pub(super) struct StatusArgs {
     /// Print the /status response as JSON; with --watch, one line per refresh.
     #[arg(long)]
     json: bool,
+    /// Show every line, including the slot, the WAL and the last error.
+    #[arg(long)]
+    verbose: bool,
+}
+
+/// What the command prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Json,
+    /// What a person at a terminal needs first.
+    Short,
+    /// Every line of a single relay, because scripts search for their labels, or one line per shard.
+    Piped,
+    /// Every line, also of each shard.
+    Verbose,
+}
+
+impl Format {
+    fn of(arguments: &StatusArgs) -> Self {
+        if arguments.json {
+            Self::Json
+        } else if arguments.verbose {
+            Self::Verbose
+        } else if io::stdout().is_terminal() {
+            Self::Short
+        } else {
+            Self::Piped
+        }
+    }
 }
 
 /// Queries the relay and prints its status, once or until Ctrl-C.
 pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
+    let format = Format::of(&arguments);
     let mut expected_relay = None;
     // Find the relay's endpoint and, if there is one, the configuration with which to read its slot while it is down.
     let (peer, config) = match &arguments.url {
@@ -82,14 +113,14 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
             if let Some(config) = config.postgres()
                 && config.selected_shards().len() > 1
             {
-                return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
+                return runtime()?.block_on(set::run(&config, arguments.watch, format));
             }
             expected_relay = Some(ExpectedRelay::from_config(&config));
             (configured_relay(&config)?, config.postgres())
         }
     };
 
-    let command = StatusCommand { peer, expected: expected_relay, config, json: arguments.json };
+    let command = StatusCommand { peer, expected: expected_relay, config, format };
     runtime()?.block_on(async {
         if !arguments.watch {
             return command.show_once().await;
@@ -113,8 +144,7 @@ struct StatusCommand {
     /// The configuration with which to read the slot while the relay is down. It is `None` with `--url`, without a
     /// configuration file, and for Cassandra.
     config: Option<Config<PostgresConfig>>,
-    /// Whether to print JSON instead of text.
-    json: bool,
+    format: Format,
 }
 
 impl StatusCommand {
@@ -129,13 +159,22 @@ impl StatusCommand {
         Ok((document, status))
     }
 
+    /// Returns the text of `status`. Rates need `previous`, an earlier status.
+    fn lines(&self, status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
+        if self.format == Format::Short {
+            short_status_lines(status, previous)
+        } else {
+            status_lines(status, previous)
+        }
+    }
+
     /// Prints the status once. The exit code says whether the relay is ready.
     async fn show_once(&self) -> Result<ExitCode, Failure> {
         let answer = self.fetch_status().await;
         if answer.is_err()
             && let Some(slot) = self.slot_line().await
         {
-            if self.json {
+            if self.format == Format::Json {
                 // This goes to standard error, so that standard output has only JSON.
                 print_note(&format!("slot {}", slot.text));
             } else {
@@ -144,14 +183,14 @@ impl StatusCommand {
         }
 
         let (document, mut status) = answer?;
-        let write_result = if self.json {
+        let write_result = if self.format == Format::Json {
             print(&format!("{document:#}\n"))
         } else {
             // The text shows rates, which need a second sample.
             sleep(SAMPLE_INTERVAL).await;
             let (_document, latest) = self.fetch_status().await?;
             let previous = std::mem::replace(&mut status, latest);
-            Screen::scrolling().show(&status_lines(&status, Some(&previous)))
+            Screen::scrolling().show(&self.lines(&status, Some(&previous)))
         };
         write_result.map_err(output_failure)?;
         Ok(if status.relay.state.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -179,9 +218,9 @@ impl StatusCommand {
         loop {
             let answer = self.fetch_status().await;
             let write_result = match &answer {
-                Ok((document, _)) if self.json => print(&format!("{document}\n")),
-                Ok((_, status)) => screen.show(&status_lines(status, previous_status.as_ref())),
-                Err(failure) if self.json => {
+                Ok((document, _)) if self.format == Format::Json => print(&format!("{document}\n")),
+                Ok((_, status)) => screen.show(&self.lines(status, previous_status.as_ref())),
+                Err(failure) if self.format == Format::Json => {
                     print_failure(failure);
                     Ok(())
                 }

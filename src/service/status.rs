@@ -52,7 +52,7 @@ pub use explanation::Explanation;
 pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalUsage};
 pub use line::StatusLine;
-pub use lines::{shard_set_lines, slot_summary, status_lines};
+pub use lines::{ShortView, shard_set_lines, short_status_lines, slot_summary, status_lines};
 pub use problem::{Problem, ProblemKind, ProblemTracker};
 pub use readings::{History, Moment, Readings};
 pub use reload::{ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, Reloads};

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{ExpectedRelay, SAMPLE_INTERVAL, configured_relay, fetch_status};
+use super::{ExpectedRelay, Format, SAMPLE_INTERVAL, configured_relay, fetch_status};
 use crate::admin::shards::{overview, slot_statistics};
 use crate::cli::screen::{Screen, StatusLine, Tone, print};
 use crate::cli::{output_failure, print_failure};
@@ -19,7 +19,9 @@ use crate::config::{Config, PostgresConfig};
 use crate::postgres::store::members::SetStatus;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::service::status::{Problem, ProblemKind, RankedGaps, StatusSnapshot, shard_set_lines};
+use crate::service::status::{
+    Problem, ProblemKind, RankedGaps, ShortView, StatusSnapshot, shard_set_lines, status_lines,
+};
 
 /// The status of the whole set, in the form that `--json` prints.
 #[derive(Serialize)]
@@ -54,12 +56,12 @@ struct ShardAnswer {
 pub(super) async fn run(
     config: &Config<PostgresConfig>,
     watch: bool,
-    json: bool,
+    format: Format,
 ) -> Result<ExitCode, Failure> {
     let mut screen = if watch { Screen::redrawing() } else { Screen::scrolling() };
     if !watch {
         let answer = SetAnswer::read(config).await?;
-        answer.show(config, &mut screen, json).map_err(output_failure)?;
+        answer.show(config, &mut screen, format).map_err(output_failure)?;
         let is_ready = answer.shards.iter().all(ShardAnswer::is_ready);
         return Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
@@ -67,7 +69,7 @@ pub(super) async fn run(
     let watching = async {
         loop {
             match SetAnswer::read(config).await {
-                Ok(answer) => answer.show(config, &mut screen, json).map_err(output_failure)?,
+                Ok(answer) => answer.show(config, &mut screen, format).map_err(output_failure)?,
                 Err(failure) => print_failure(&failure),
             }
             sleep(SAMPLE_INTERVAL).await;
@@ -126,16 +128,33 @@ impl SetAnswer {
         &self,
         config: &Config<PostgresConfig>,
         screen: &mut Screen,
-        json: bool,
+        format: Format,
     ) -> io::Result<()> {
-        if json {
+        if format == Format::Json {
             return print(&(serde_json::to_string(self)? + "\n"));
         }
         let heading =
             format!("{}, {} shards; `--shard` shows one in detail", config.name, self.shards.len());
         let mut lines = vec![StatusLine::new("relay", heading)];
-        lines.extend(self.shards.iter().map(ShardAnswer::summary_line));
+        if format == Format::Short {
+            let mut view = ShortView::default();
+            for shard in &self.shards {
+                view.add_shard(shard.summary_line(format), shard.relay.as_ref());
+            }
+            lines.extend(view.into_lines());
+        } else {
+            lines.extend(self.shards.iter().map(|shard| shard.summary_line(format)));
+        }
         lines.extend(shard_set_lines(&self.set));
+
+        if format == Format::Verbose {
+            for shard in &self.shards {
+                let Some(status) = &shard.relay else { continue };
+                lines.push(StatusLine::unlabeled(""));
+                lines.push(StatusLine::new("shard", format!("{} ({})", shard.index, shard.slot)));
+                lines.extend(status_lines(status, /* previous */ None));
+            }
+        }
         screen.show(&lines)
     }
 }
@@ -148,7 +167,7 @@ impl ShardAnswer {
     }
 
     /// Summarizes the shard's state, lag, parked events, gaps and worst problem in one line.
-    fn summary_line(&self) -> StatusLine {
+    fn summary_line(&self, format: Format) -> StatusLine {
         let name = match &self.relay {
             Some(status) => status.relay.state.name(),
             None if self.running => "running",
@@ -165,7 +184,10 @@ impl ShardAnswer {
             .relay
             .as_ref()
             .map_or(0, |status| RankedGaps::outside_backfill(&status.monitor).count());
-        for (count, noun) in [(self.parked_events, "parked event"), (gaps, "gap")] {
+        let paused_sinks = self.relay.as_ref().map_or(0, |status| status.relay.paused.len() as u64);
+        for (count, noun) in
+            [(self.parked_events, "parked event"), (gaps, "gap"), (paused_sinks, "paused sink")]
+        {
             if count > 0 {
                 parts.push(counted(count, noun));
             }
@@ -177,7 +199,10 @@ impl ShardAnswer {
         let worst = problems.find(|problem| {
             !matches!(problem.kind, ProblemKind::ShardStopped | ProblemKind::Resharding)
         });
-        parts.extend(worst.map(|problem| problem.cause.clone()));
+        // The short view prints the problems below this line, with their fixes.
+        if format != Format::Short {
+            parts.extend(worst.map(|problem| problem.cause.clone()));
+        }
         let tone =
             if self.is_ready() { worst.map_or(Tone::Good, Problem::tone) } else { Tone::Bad };
         StatusLine::new("shard", parts.join(", ")).with_tone(tone)

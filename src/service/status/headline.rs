@@ -46,9 +46,8 @@ impl Headline {
 }
 
 fn describe_activity(relay: &RelayStatus) -> String {
-    // This is the number of unsettled events.
-    match relay.window_events {
-        0 => "all received events are settled".to_owned(),
+    match relay.undelivered() {
+        0 => "healthy and waiting for new events".to_owned(),
         _ => "delivering events".to_owned(),
     }
 }

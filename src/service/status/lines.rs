@@ -4,10 +4,12 @@
 //! latest report of the task that samples the database. A *problem* is an entry of `status.problems`, the ranked list of what is
 //! wrong. Problems are printed near the top with their cause and fix, so later lines do not repeat them.
 //!
-//! The submodules build the lines about parked events and about the slot. An empty label continues the line above.
+//! The submodules build the lines about parked events and about the slot, and the short view for terminals. An empty label
+//! continues the line above.
 
 mod parked;
 mod slot;
+mod short;
 
 use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusLine, StatusSnapshot, Tone};
 use crate::postgres::store::members::SetStatus;
@@ -15,10 +17,11 @@ use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_bytes, show_seconds};
+use crate::primitives::unit::{counted, show_seconds};
 use crate::relay::report::state::{OldestUnsettledEvent, RelayStatus, SinkStatus, State};
 use crate::routing::Destination;
 
+pub use short::{ShortView, short_status_lines};
 pub use slot::slot_summary;
 
 /// How many gaps are listed. Further ones are only counted.
@@ -26,18 +29,13 @@ const MAX_LISTED_GAPS: usize = 5;
 
 /// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
 pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
-    let mut lines = vec![relay_line(status)];
+    let mut lines = opening_lines(status);
     // These are the gaps that no running backfill is closing, the most urgent first.
     let ranked = RankedGaps::outside_backfill(&status.monitor);
-    lines.push(state_line(status, &ranked));
-    // `holder` describes the active instance, for which this one is standing by.
-    if let State::Standby { holder } = &status.relay.state {
-        lines.push(StatusLine::new("holder", holder).with_tone(Tone::Good));
-    }
     lines.extend(status.problems.iter().flat_map(problem_lines));
     // A single gap is fully described as a problem.
     if ranked.count() > 1 {
-        lines.extend(gap_lines(&ranked));
+        lines.extend(gap_lines(&ranked, /* skipped_gaps */ 0));
     }
 
     lines.extend([
@@ -48,18 +46,33 @@ pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
     lines.extend(parked::lines(status));
     lines.extend(status.monitor.receipts.iter().flat_map(receipt_lines));
     lines.extend(slot::lines(status));
-    lines.extend(status.relay.sinks.iter().flat_map(sink_lines));
+    lines.extend(status.relay.sinks.iter().flat_map(|sink| sink_lines(&status.relay, sink)));
     lines.push(alerts_line(&status.alerts));
     lines.extend(last_error_line(&status.relay));
 
-    // Of consecutive lines with the same label, only the first shows it.
+    blank_repeated_labels(&mut lines);
+    lines
+}
+
+/// Of consecutive lines with the same label, lets only the first show it.
+fn blank_repeated_labels(lines: &mut [StatusLine]) {
     let mut previous_label = None;
-    for line in &mut lines {
+    for line in lines {
         let label = line.label;
         if label == previous_label {
             line.label = Some("");
         }
         previous_label = label;
+    }
+}
+
+/// Names the relay and its state.
+fn opening_lines(status: &StatusSnapshot) -> Vec<StatusLine> {
+    let gaps = RankedGaps::outside_backfill(&status.monitor);
+    let mut lines = vec![relay_line(status), state_line(status, &gaps)];
+    // `holder` describes the active instance, for which this one is standing by.
+    if let State::Standby { holder } = &status.relay.state {
+        lines.push(StatusLine::new("holder", holder).with_tone(Tone::Good));
     }
     lines
 }
@@ -80,10 +93,16 @@ fn relay_line(status: &StatusSnapshot) -> StatusLine {
 
 fn state_line(status: &StatusSnapshot, gaps: &RankedGaps<'_>) -> StatusLine {
     let state = &status.relay.state;
-    let text = match gaps.count() {
+    let mut text = match gaps.count() {
         0 => state.name().to_owned(),
         count => format!("{}, with {}", state.name(), counted(count, "gap")),
     };
+    // A pause is no state of its own, but `streaming` alone would suggest that all events flow.
+    match status.relay.paused.as_slice() {
+        [] => {}
+        [pause] => text += &format!("; sink `{}` is paused", pause.sink),
+        pauses => text += &format!("; {} sinks are paused", pauses.len()),
+    }
     let worst_problem = status.problems.first();
     StatusLine::new("state", text).with_tone(worst_problem.map_or(state.tone(), Problem::tone))
 }
@@ -117,9 +136,10 @@ pub fn shard_set_lines(set: &SetStatus) -> Vec<StatusLine> {
     lines
 }
 
-fn gap_lines(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
+/// Lists the most urgent gaps with their fixes, apart from the first `skipped_gaps`.
+fn gap_lines(gaps: &RankedGaps<'_>, skipped_gaps: usize) -> Vec<StatusLine> {
     let mut lines = Vec::new();
-    for GapSummary { text, tone, fix } in gaps.top(MAX_LISTED_GAPS) {
+    for GapSummary { text, tone, fix } in gaps.top(MAX_LISTED_GAPS).skip(skipped_gaps) {
         lines.push(StatusLine::new("gaps", text).with_tone(tone));
         lines.extend(fix.map(|fix| StatusLine::new("gaps", format!("  fix: {fix}"))));
     }
@@ -152,21 +172,24 @@ fn event_rates_line(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
 }
 
 fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
-    let RelayStatus { window_events, window_bytes, .. } = status.relay;
+    let window_events = status.relay.window_events;
     if window_events == 0 {
-        let caught_up_note =
-            describe_caught_up(status).map_or_else(String::new, |note| format!("; {note}"));
-        return StatusLine::new("unsettled", format!("none{caught_up_note}"));
+        let is_polling = status.monitor.unsent_events.is_some();
+        let text = match describe_caught_up(status) {
+            Some(note) if is_polling => format!("none; {note}"),
+            Some(note) => format!("none; {note} ({})", status.monitor.wal_position),
+            None => "none".to_owned(),
+        };
+        return StatusLine::new("unsettled", text);
     }
     let events = counted(window_events, "event");
-    let bytes = show_bytes(window_bytes as f64);
     // The age is unknown if the window holds only retries of parked events.
     let age = status
         .oldest_unacknowledged_seconds
         .map(|seconds| format!(", the oldest committed {} ago", show_seconds(seconds)));
     StatusLine::new(
         "unsettled",
-        format!("{events} (in {bytes} of read buffers){}", age.unwrap_or_default()),
+        format!("{events} (read, but not yet delivered){}", age.unwrap_or_default()),
     )
 }
 
@@ -182,16 +205,15 @@ fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
     }
 
     let wal_end = monitor.wal_position;
-    let position = match monitor.unsent_events {
+    let is_caught_up = match monitor.unsent_events {
         // A polling relay is caught up if it has no unprocessed rows. Its state must be `Streaming`, which also stands for active polling,
         // because only the active instance knows whether events are parked.
-        Some(0) if matches!(relay.state, State::Streaming) => String::new(),
+        Some(rows) => rows == 0 && matches!(relay.state, State::Streaming),
         // A relay that reads the WAL has no row count, and must have confirmed the sampled end of the WAL. Zero means that it is unknown.
-        None if Lsn::ZERO < wal_end && wal_end <= relay.confirmed.lsn() => format!(" ({wal_end})"),
-        _ => return None,
+        None => Lsn::ZERO < wal_end && wal_end <= relay.confirmed.lsn(),
     };
     let sample_time = monitor.lag.looked_at?.format_time_of_day();
-    Some(format!("caught up with all commits until {sample_time}{position}"))
+    is_caught_up.then(|| format!("caught up with all commits until {sample_time}"))
 }
 
 /// Describes the oldest unsettled event, which holds back the confirmed position.
@@ -209,6 +231,9 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
     };
     // `reason` says why the event cannot be delivered. Without one, the event is merely waiting for its acknowledgement.
     match reason {
+        Some(_) if relay.is_paused(sink) => {
+            StatusLine::new(label, format!("event `{event}`{target}: the sink is paused"))
+        }
         Some(_) if relay.outage_of(sink).is_some() => {
             StatusLine::new(label, format!("event `{event}`{target}: the sink is down"))
                 .with_tone(Tone::Warning)
@@ -219,10 +244,14 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
     }
 }
 
-fn sink_lines(sink: &SinkStatus) -> Vec<StatusLine> {
+/// Returns one line about the sink, and then one for each of its blocked destinations.
+fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
     let SinkStatus { name, connected, blocked, delivered, open_breakers, .. } = sink;
     // `blocked` lists the destinations that accept no events, each with the reason.
     let (connection, tone) = match (connected, blocked.is_empty()) {
+        // The broker of a paused sink is often down for maintenance, which is no cause for alarm.
+        (true, _) if relay.is_paused(name) => ("paused, connected", Tone::Plain),
+        (false, _) if relay.is_paused(name) => ("paused, not connected", Tone::Plain),
         (true, true) => ("connected", Tone::Plain),
         (true, false) => ("connected, blocked", Tone::Warning),
         (false, true) => ("not connected", Tone::Bad),

@@ -49,12 +49,8 @@ struct Expected {
     alerts: &'static str,
 }
 
-const HEALTHY: Expected = Expected {
-    tone: "good",
-    headline: "received events are settled",
-    problem_kinds: "",
-    alerts: "",
-};
+const HEALTHY: Expected =
+    Expected { tone: "good", headline: "waiting for new events", problem_kinds: "", alerts: "" };
 
 /// A script that returns how many problems and how many alerts the web UI lists.
 const LIST_LENGTHS: &str =

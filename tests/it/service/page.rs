@@ -45,7 +45,7 @@ async fn every_section_of_the_web_ui_works_for_a_streaming_relay() {
     browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#state", &["streaming", "since"]).await;
     // The first letter of "all" is omitted, so that its case does not matter.
-    browser.wait_for("#sentence", &["ll received events are settled"]).await;
+    browser.wait_for("#sentence", &["waiting for new events"]).await;
 
     // The relay collects statistics per destination only while a page is open. A rate in the sink's row shows that it has
     // noticed this page, so wait for that rate before inserting events.

@@ -19,6 +19,7 @@ on_postgres!(
     a_halted_relay_is_shown_with_the_event_and_the_fix,
     a_parked_event_is_shown_and_the_relay_stays_ready,
     a_polling_relay_is_shown_as_caught_up_until_an_event_is_parked,
+    a_terminal_gets_the_short_view_with_each_problem_once,
     watch_continues_through_a_relay_restart_and_exits_cleanly,
     watch_keeps_the_state_visible_on_a_small_terminal
 );
@@ -130,6 +131,57 @@ async fn a_parked_event_is_shown_and_the_relay_stays_ready(server: Server) {
     assert_eq!(labeled_value(&stdout, "held by"), "nothing");
 }
 
+async fn a_terminal_gets_the_short_view_with_each_problem_once(server: Server) {
+    let (database, settings) = set_up_outbox(server).await;
+    let settings = settings.with("routes", json!([{"match": {"aggregate_type": "order"}}]));
+    let mut relay = Relay::streaming(&settings).await;
+
+    // The shared server can add warnings, for example about its unlimited WAL, so the lines are not counted.
+    let short = run_status_on_terminal(&settings, "");
+    assert_eq!(labeled_value(&short, "state"), "streaming");
+    assert!(labeled_value(&short, "waiting").starts_with("none"), "{short}");
+    let verbose = run_status_on_terminal(&settings, "--verbose");
+    for label in ["\nunsettled ", "\nheld by ", "\nlast error "] {
+        assert!(!short.contains(label) && verbose.contains(label), "{short}\n{verbose}");
+    }
+
+    // The invoice matches no route.
+    database.insert("invoice", "a", 1).await;
+    relay.wait_status("a parked event", |it| it["parked"]["obstacles"][0]["parked"] == 1).await;
+    let status = relay.status().await.unwrap();
+    let incident = run_status_on_terminal(&settings, "");
+    for field in ["reason", "fix"] {
+        let text = status["parked"]["obstacles"][0][field].as_str().unwrap();
+        assert_eq!(incident.matches(text).count(), 1, "{text}\n{incident}");
+    }
+    assert!(incident.contains(&database.event_id(1).await), "{incident}");
+
+    let mut command = status_on_terminal(&settings, "--watch");
+    let mut watch = Watch::spawn(command.stderr(Stdio::null()));
+    // Only the short view has this label. It follows the escape sequence that erases the line.
+    watch.wait_for_line("\x1b[Kwaiting ").await;
+    watch.process.signal("TERM");
+    watch.process.wait().await;
+}
+
+/// Returns a command that runs `pgoutbox status` with `options` on a pseudo-terminal, which `script` provides.
+fn status_on_terminal(settings: &Settings, options: &str) -> Command {
+    let url = format!("http://127.0.0.1:{}", settings.http_port());
+    let program = env!("CARGO_BIN_EXE_pgoutbox");
+    let shell =
+        format!("stty columns 120 rows 60 && exec '{program}' status --url {url} {options}");
+    let mut script = Command::new("script");
+    script.args(["--quiet", "--flush", "--return", "--command", &shell, "/dev/null"]);
+    script.env("NO_COLOR", "1").stdin(Stdio::null());
+    script
+}
+
+fn run_status_on_terminal(settings: &Settings, options: &str) -> String {
+    let output = status_on_terminal(settings, options).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().replace('\r', "")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_relay_is_reported_with_one_error_and_a_fix() {
     let (_database, settings) = set_up_outbox(Server::Newest).await;
@@ -184,7 +236,8 @@ async fn watch_keeps_the_state_visible_on_a_small_terminal(server: Server) {
     let mut relay = Relay::streaming(&settings).await;
     let url = format!("http://127.0.0.1:{}", settings.http_port());
     let program = env!("CARGO_BIN_EXE_pgoutbox");
-    let shell = format!("stty columns 30 rows 5 && exec '{program}' status --watch --url {url}");
+    let shell =
+        format!("stty columns 30 rows 5 && exec '{program}' status --watch --verbose --url {url}");
     let mut terminal = Command::new("script");
     terminal.args(["--quiet", "--flush", "--command", &shell, "/dev/null"]).env("NO_COLOR", "1");
     // `script` provides the terminal. It would report on standard error that it was terminated.

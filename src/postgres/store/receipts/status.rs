@@ -114,7 +114,7 @@ impl ReceiptStatus {
                 until.format_to_minute(now)
             ),
             None => format!(
-                "expected since {}; no row has been audited yet",
+                "recorded since {}; the audit checks them in the background",
                 horizon.format_to_minute(now)
             ),
         })

@@ -27,46 +27,22 @@ const MAX_LISTED_TRANSACTIONS: usize = 3;
 /// Returns all lines about the slot or, for a relay without one, about its backlog.
 pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let monitor = &status.monitor;
+    let mut lines = Vec::new();
 
-    // Only a Cassandra relay has a consumer group. It reads rows once they are older than a configured delay. A late row became
-    // visible only after that read, and was found by a sweep.
+    // Only a Cassandra relay has a consumer group. A late row became visible only after its time was read, and was found by a sweep.
     if let Some(group) = &status.relay.group {
-        let lag = show_or_unknown(monitor.lag.lag_seconds, |lag| {
-            format!("{}, not counting the delay", show_seconds(lag))
-        });
         let late = counted(status.late_events.unwrap_or_default(), "late row");
-        let lines =
-            [StatusLine::new("group", format!("{group}, {late}")), StatusLine::new("lag", lag)];
-        return lines.into_iter().chain(monitor_lines(monitor)).collect();
+        lines.push(StatusLine::new("group", format!("{group}, {late}")));
+    }
+    if let Some(backlog) = backlog_without_slot(status) {
+        lines.push(backlog);
+        if !monitor.is_preview {
+            lines.extend(monitor_lines(monitor));
+        }
+        return lines;
     }
 
-    // A preview is a trial that only reads the tables, and stores no progress.
-    if monitor.is_preview {
-        return vec![StatusLine::new("tables", "read-only preview, without a slot or a position")];
-    }
-
-    // Only a polling relay counts its unprocessed rows.
-    if let Some(unprocessed) = monitor.unsent_events {
-        let oldest = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
-        let text =
-            format!("{} unpublished, the oldest written {oldest} ago", counted(unprocessed, "row"));
-        let text = match unprocessed {
-            0 if monitor.gaps.is_empty() => "no unpublished rows".to_owned(),
-            0 => "no backlog apart from the gaps".to_owned(),
-            _ => text,
-        };
-        return std::iter::once(StatusLine::new("tables", text))
-            .chain(monitor_lines(monitor))
-            .collect();
-    }
-
-    if monitor.backfill.is_some() && monitor.slot.is_none() {
-        let slot = StatusLine::new("slot", "created after the backfill, so no WAL is retained");
-        return std::iter::once(slot).chain(monitor_lines(monitor)).collect();
-    }
-
-    let mut lines =
-        vec![lag_line(status), time_left_line(monitor), slot_line(status), wal_line(status)];
+    lines.extend([lag_line(status), time_left_line(monitor), slot_line(status), wal_line(status)]);
     // The budget is how much WAL the slot may retain during an outage before events are parked. It gets a line only while it is in use.
     let budget = status.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     lines.extend(
@@ -79,6 +55,46 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     lines.extend(transaction_lines(&monitor.holding));
     lines.extend(monitor_lines(monitor));
     lines
+}
+
+/// Says in one line how far the relay is behind its source.
+pub(super) fn backlog_line(status: &StatusSnapshot) -> StatusLine {
+    backlog_without_slot(status).unwrap_or_else(|| lag_line(status))
+}
+
+/// Describes the backlog of a relay that has no slot. Returns `None` if it has one.
+fn backlog_without_slot(status: &StatusSnapshot) -> Option<StatusLine> {
+    let monitor = &status.monitor;
+
+    // Only a Cassandra relay has a consumer group. It reads rows once they are older than a configured delay.
+    if status.relay.group.is_some() {
+        let lag = show_or_unknown(monitor.lag.lag_seconds, |lag| {
+            format!("{}, not counting the delay", show_seconds(lag))
+        });
+        return Some(StatusLine::new("lag", lag));
+    }
+
+    // A preview is a trial that only reads the tables, and stores no progress.
+    if monitor.is_preview {
+        return Some(StatusLine::new("tables", "read-only preview, without a slot or a position"));
+    }
+
+    // Only a polling relay counts its unprocessed rows.
+    if let Some(unprocessed) = monitor.unsent_events {
+        let oldest = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
+        let text =
+            format!("{} unpublished, the oldest written {oldest} ago", counted(unprocessed, "row"));
+        let text = match unprocessed {
+            0 if monitor.gaps.is_empty() => "no unpublished rows".to_owned(),
+            0 => "no backlog apart from the gaps".to_owned(),
+            _ => text,
+        };
+        return Some(StatusLine::new("tables", text));
+    }
+
+    let awaits_slot = monitor.backfill.is_some() && monitor.slot.is_none();
+    awaits_slot
+        .then(|| StatusLine::new("slot", "created after the backfill, so no WAL is retained"))
 }
 
 /// Describes a slot in one line, for commands that cannot get the status from a running relay.
@@ -110,14 +126,21 @@ fn show_lag_bytes(bytes: Option<u64>) -> String {
 fn lag_line(status: &StatusSnapshot) -> StatusLine {
     let monitor = &status.monitor;
     let sampled_bytes = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let bytes = show_lag_bytes(sampled_bytes.or(status.confirmed_lag_bytes));
-    let seconds = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
+    let mut amounts = Vec::new();
+    if let Some(bytes) = sampled_bytes.or(status.confirmed_lag_bytes) {
+        amounts.push(format!("{} of WAL", show_lag_bytes(Some(bytes))));
+    }
+    amounts.extend(monitor.lag.lag_seconds.map(show_seconds));
+    if amounts.is_empty() {
+        return StatusLine::new("lag", "unknown");
+    }
+
     // The sample's age is appended only if one of the two values comes from the sample, and the sample is no longer fresh.
     let is_from_sample = sampled_bytes.is_some() || monitor.lag.lag_seconds.is_some();
     let age =
         status.monitor_age_seconds.filter(|age| is_from_sample && *age > MAX_FRESH_SAMPLE_SECONDS);
-    let age = age.map_or_else(String::new, |age| format!(" ({} ago)", show_seconds(age)));
-    StatusLine::new("lag", format!("{bytes}, {seconds}{age}"))
+    let age = age.map_or_else(String::new, |age| format!(" (measured {} ago)", show_seconds(age)));
+    StatusLine::new("lag", format!("{} behind the database{age}", amounts.join(" and ")))
 }
 
 /// Lists the forecasts of when a limit will be reached. The earliest one determines the tone.
@@ -168,11 +191,19 @@ fn slot_line(status: &StatusSnapshot) -> StatusLine {
         return StatusLine::new("slot", format!("{name}: unknown"));
     };
     let wal_status = slot.wal_status.as_deref().unwrap_or("unknown");
-    let mut attributes = vec![describe_activity(slot), format!("wal_status {wal_status}")];
+    let meaning = match wal_status {
+        "reserved" => " (its WAL is kept)",
+        "extended" => " (its WAL is kept, beyond `max_wal_size`)",
+        "unreserved" => " (the next checkpoint may remove its WAL)",
+        _ => "",
+    };
+    let mut attributes = vec![describe_activity(slot), format!("wal_status {wal_status}{meaning}")];
     attributes.extend(slot.invalidation_reason.as_ref().map(|why| format!("invalidated: {why}")));
-    for (is_set, flag) in
-        [(slot.conflicting, "conflicting"), (slot.failover, "failover"), (slot.synced, "synced")]
-    {
+    for (is_set, flag) in [
+        (slot.conflicting, "conflicting"),
+        (slot.failover, "enabled for failover"),
+        (slot.synced, "synced"),
+    ] {
         if is_set == Some(true) {
             attributes.push(flag.to_owned());
         }
@@ -236,7 +267,11 @@ fn walsender_line(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
     let [sent, write, flush] =
         [*sent_lag_bytes, *write_lag_bytes, *flush_lag_bytes].map(show_lag_bytes);
     let sync_state = walsender.sync_state.as_deref().unwrap_or("sync_state unknown");
-    let wait = walsender.wait_event.as_ref().map(|event| format!(", waiting on {event}"));
+    let wait = walsender.wait_event.as_deref().map(|event| match event {
+        // The spelling depends on the version of PostgreSQL.
+        "WalSenderWaitForWal" | "WalSenderWaitForWAL" => ", waiting for new WAL".to_owned(),
+        event => format!(", waiting on {event}"),
+    });
     let text = format!(
         "pid {pid}, lag: sent {sent}, write {write}, flush {flush}; {sync_state}{}",
         wait.unwrap_or_default()

@@ -1,6 +1,8 @@
 //! Tests the exact text of `pgoutbox status`. Each test builds a response of `/status` from a relay's status and a report
 //! of the *monitor*, the task that samples the slot.
 
+mod short;
+
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
@@ -128,11 +130,11 @@ fn a_healthy_relay_shows_its_rates_and_its_slot() {
     events      received 120/s, delivered 120/s
     unsettled   none
     held by     nothing
-    lag         2KiB, 250ms
+    lag         2KiB of WAL and 250ms behind the database
     time left   the slot is not at risk; the WAL volume is not monitored
-    slot        orders: active (pid 4711), wal_status reserved, failover
+    slot        orders: active (pid 4711), wal_status reserved (its WAL is kept), enabled for failover
     WAL         24MiB retained, 4GiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
-    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting for new WAL
     sinks       events: connected, delivered 1234567
     alerts      none firing
     last error  none
@@ -227,13 +229,13 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
                   fix: to give it up: `pgoutbox parked skip --id 7`
                   alerts: PgoutboxHalted, PgoutboxBacklog
     events      received unknown, delivered unknown
-    unsettled   3 events (in 12KiB of read buffers), the oldest committed 12s ago
+    unsettled   3 events (read, but not yet delivered), the oldest committed 12s ago
     held by     event `7` for sink `events`, `orders`: too large (10)
-    lag         2KiB, 2h5m
+    lag         2KiB of WAL and 2h5m behind the database
     time left   3m20s until the slot may be lost, 1d3h until the WAL volume is full
-    slot        orders: active (pid 4711), wal_status unreserved, failover
+    slot        orders: active (pid 4711), wal_status unreserved (the next checkpoint may remove its WAL), enabled for failover
     WAL         24MiB retained, -1KiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
-    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting on WalSenderWaitForWal
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting for new WAL
     monitor     the last check failed: cannot connect; last successful check: 2026-01-02T03:04:05.000000Z
                 the slot is about to be lost: raise it
                 `safe_wal_size`: cannot be read
@@ -300,11 +302,11 @@ fn blocked_sinks_and_open_transactions_are_listed() {
     events      received unknown, delivered unknown
     unsettled   none
     held by     nothing
-    lag         2KiB, 250ms
+    lag         2KiB of WAL and 250ms behind the database
     time left   unknown: WAL retention is unlimited (`max_slot_wal_keep_size`)
-    slot        orders: inactive since 2026-01-02T03:04:05.000000Z, wal_status reserved, failover
+    slot        orders: inactive since 2026-01-02T03:04:05.000000Z, wal_status reserved (its WAL is kept), enabled for failover
     WAL         24MiB retained, no limit, growth 1.3MiB/s; confirmed up to 16/B374D848
-    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; quorum, waiting on WalSenderWaitForWal
+    walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; quorum, waiting for new WAL
     WAL held    by prepared transaction `tx-1`, for 1d1h
                 by pid 7 (`billing`) in `shop`, for 12m30s
                 by pid 8 in `shop`, for 12m30s
@@ -433,7 +435,10 @@ fn the_last_error_is_omitted_if_it_is_the_reason_for_the_state() {
 fn the_lag_shows_the_age_of_a_sample_older_than_two_seconds() {
     let (relay, monitor) = healthy();
     let mut status = status_of(&relay, &monitor);
-    for (age, expected) in [(2.0, "2KiB, 250ms\n"), (4.0, "2KiB, 250ms (4s ago)\n")] {
+    for (age, expected) in [
+        (2.0, "2KiB of WAL and 250ms behind the database\n"),
+        (4.0, "2KiB of WAL and 250ms behind the database (measured 4s ago)\n"),
+    ] {
         status.monitor_age_seconds = Some(age);
         let lines = render(&status, NO_EARLIER_STATUS);
         assert!(lines.contains(&format!("\nlag         {expected}")), "{lines}");
@@ -443,7 +448,7 @@ fn the_lag_shows_the_age_of_a_sample_older_than_two_seconds() {
     // all that it has received.
     status.monitor = SlotReport::default();
     let lines = render(&status, NO_EARLIER_STATUS);
-    assert!(lines.contains("\nlag         0B, unknown\n"), "{lines}");
+    assert!(lines.contains("\nlag         0B of WAL behind the database\n"), "{lines}");
 }
 
 #[test]
@@ -455,7 +460,7 @@ fn one_event_and_one_reconnect_are_singular() {
     relay.oldest_unacknowledged = Some(Timestamp::default());
     let lines = render(&status_of(&relay, &monitor), NO_EARLIER_STATUS);
     assert!(lines.contains(", 1 reconnect to PostgreSQL\n"), "{lines}");
-    assert!(lines.contains("unsettled   1 event (in 512B of read buffers), "), "{lines}");
+    assert!(lines.contains("unsettled   1 event (read, but not yet delivered), "), "{lines}");
 }
 
 #[test]

@@ -80,7 +80,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     assert_eq!(copy_without_clipboard_api(&mut browser).await, *first);
     assert!(!commands.to_string().contains("touch"), "{commands}");
 
-    let status = run_on_terminal(settings, "pgoutbox status -c orders.yaml");
+    let status = run_on_terminal(settings, "pgoutbox status -c orders.yaml --verbose");
     assert_has_line_with(&status, &["27 events are parked"]);
     assert_has_line_with(&status, &["last error", "topic"]);
     assert_has_line_with(&status, &["26 events", &large_event_id, "exceeds"]);
@@ -103,7 +103,7 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
         .wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small_event_id)
         .await;
     // The line must say that the small event is only waiting, and put the size error ("an event of …") after the large event's ID.
-    let status = run_on_terminal(&settings, "pgoutbox status -c orders.yaml");
+    let status = run_on_terminal(&settings, "pgoutbox status -c orders.yaml --verbose");
     assert_has_line_with(
         &status,
         &["held by", &small_event_id, "waiting", &format!("`{large_event_id}`: an event of")],
