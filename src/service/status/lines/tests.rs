@@ -44,8 +44,7 @@ fn status_of(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
         oldest_unacknowledged_seconds: relay.oldest_unacknowledged.map(|_| 12.5),
         monitor: monitor.clone(),
         monitor_age_seconds: monitor.lag.looked_at.map(|_| 0.5),
-        alerts: Vec::new(),
-        problems: Vec::new(),
+        ..StatusSnapshot::default()
     }
 }
 

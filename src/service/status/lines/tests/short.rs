@@ -45,7 +45,10 @@ fn a_rejection_and_its_fix_appear_once_in_every_state() {
         State::Halted { reason, fix: Some(CREATE_TOPIC.to_owned()) },
     ] {
         relay.state = state;
-        assert_once(&render_short(&relay, &monitor), &[MISSING_TOPIC, CREATE_TOPIC, "event `7`"]);
+        assert_once(
+            &render_short(&relay, &monitor),
+            &[MISSING_TOPIC, CREATE_TOPIC, "starting with event `7`"],
+        );
     }
 }
 
