@@ -9,7 +9,7 @@
 //! - `admin_url` warns if the administrator's URL leads to another server than the configured one.
 //! - `endpoint` reaches a running relay over HTTP, and `identity` checks that it is the relay that the configuration describes.
 //! - `direct` generates a configuration from command-line options and from what the database contains.
-//! - `manual` generates the man pages and shell completions.
+//! - `help` groups the commands in `--help`, and `manual` generates the man pages and shell completions.
 
 mod log;
 mod screen;
@@ -37,6 +37,7 @@ mod verify;
 mod clean;
 mod tail;
 mod import;
+mod help;
 mod manual;
 
 use std::env;
@@ -46,7 +47,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::advice;
@@ -192,7 +193,8 @@ pub fn main() -> ExitCode {
         );
     }
 
-    let cli = Cli::parse();
+    let matches = help::with_grouped_commands(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // A trial and the text report of `check` log less by default, because a person reads their own output instead.
     let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_trial());
     let prints_check_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);

@@ -52,6 +52,7 @@ mod settings;
 mod certificates;
 mod relay;
 mod refusal;
+mod help;
 mod parked;
 mod quick;
 
@@ -59,6 +60,7 @@ pub(crate) use browser::Browser;
 pub(crate) use certificates::Certificates;
 pub(crate) use cluster::{Cluster, Sql};
 pub(crate) use database::Database;
+pub(crate) use help::commands_in_help;
 pub(crate) use http_mock::HttpMock;
 pub(crate) use kafka_connect::KafkaConnect;
 pub(crate) use kafka_proxy::KafkaProxy;

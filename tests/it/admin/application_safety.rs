@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::support::{
     Cluster, Database, PrivatePooler, PrivatePostgres, Relay, Server, Settings, Sql, Topics,
-    kafka_brokers, run_to_end, wait_until,
+    commands_in_help, kafka_brokers, run_to_end, wait_until,
 };
 
 on_each_postgres!(every_command_is_harmless);
@@ -93,8 +93,7 @@ async fn every_command_is_harmless(server: Server) {
 
     // Every command in the help that connects to the database must have been tested.
     let help = run_to_end(Command::new(&streamed.program).arg("--help"));
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let listed = listed.map_while(|line| line.split_whitespace().next());
+    let listed = commands_in_help(&help).into_iter();
     let listed: BTreeSet<_> =
         listed.filter(|it| !OFFLINE_COMMANDS.contains(it)).map(str::to_owned).collect();
     assert_eq!(application.tested_commands, listed);

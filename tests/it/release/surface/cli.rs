@@ -4,6 +4,7 @@
 use std::process::{Command, Output};
 
 use super::list::{Entries, assert_matches_list, read_list, regex_captures};
+use crate::support::commands_in_help;
 
 #[test]
 fn commands_and_flags_match_the_list() {
@@ -35,12 +36,8 @@ fn entries_in_help(command: &str) -> Entries {
     let mut entries: Entries = options.map(|option| format!("{command} {option}")).collect();
     entries.insert(command.to_owned());
 
-    for section in regex_captures(r"(?s)\nCommands:\n(.*?)\n\n", &text) {
-        for name in
-            regex_captures(r"(?m)^  ([\w-]+)", &section).iter().filter(|name| *name != "help")
-        {
-            entries.extend(entries_in_help(&format!("{command} {name}")));
-        }
+    for name in commands_in_help(&text).into_iter().filter(|name| *name != "help") {
+        entries.extend(entries_in_help(&format!("{command} {name}")));
     }
     entries
 }

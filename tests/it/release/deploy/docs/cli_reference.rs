@@ -8,7 +8,7 @@ use std::{env, fs};
 use regex::Regex;
 
 use crate::release::deploy::{read_repo_file, repo_path};
-use crate::support::run_to_end;
+use crate::support::{commands_in_help, run_to_end};
 
 in_fast_suite!(the_page_matches_the_help);
 
@@ -67,11 +67,7 @@ fn sections(command_path: &[&str]) -> String {
     let shown = without_common_options(&format!("{}\n", lines.join("\n")));
     let mut text =
         format!("\n{heading_prefix} {}\n\n```text\n{shown}\n```\n", command_path.join(" "));
-    // Each indented line below `Commands:` starts with a subcommand. A continuation line is indented further, and so
-    // yields an empty name. Those names and clap's own subcommand `help` are skipped.
-    let command_lines = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
-    let names = command_lines.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
-    for name in names.filter(|name| !["", "help"].contains(name)) {
+    for name in commands_in_help(&help).into_iter().filter(|name| *name != "help") {
         text += &sections(&[command_path, &[name]].concat());
     }
     text
