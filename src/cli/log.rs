@@ -7,6 +7,7 @@
 mod escaped;
 mod hint;
 mod moved;
+mod plain;
 
 use std::env::{self, VarError};
 use std::io::{self, IsTerminal};

@@ -425,7 +425,7 @@ impl<'a> Core<'a> {
         self.parker.release_live(&mut self.cx, held);
         let unsettled = self.unsettled();
         if unsettled > 0 {
-            info!(unsettled, ?grace, "waiting for acknowledgements");
+            info!(events = unsettled, unsettled, ?grace, "waiting for acknowledgements");
         }
         self.cx.shutdown.begin(reason, self.cx.now.instant + grace);
         effects.status = Some(self.status().snapshot());

@@ -250,7 +250,9 @@ impl<'a, S: Source> Driver<'a, S> {
 
         let confirmed = self.effects.confirm;
         match self.source.finish().await {
-            Ok(()) if reopens => info!(%confirmed, again = redeliveries, "starting a new session"),
+            Ok(()) if reopens => {
+                info!(%confirmed, redeliveries, again = redeliveries, "starting a new session")
+            }
             Ok(()) if self.core.in_transaction() => {
                 warn!(%confirmed, "stopped within a transaction; its events will be redelivered");
             }
@@ -267,7 +269,7 @@ impl<'a, S: Source> Driver<'a, S> {
                 info!(%confirmed, "stopped, everything confirmed that was read; later events remain for the next start");
             }
             Ok(()) => {
-                warn!(%confirmed, again = redeliveries, "stopped; unacknowledged events will be redelivered");
+                warn!(%confirmed, redeliveries, again = redeliveries, "stopped; unacknowledged events will be redelivered");
             }
             Err(failure) => {
                 warn!(%failure, "the last confirmed position may not have reached the server");

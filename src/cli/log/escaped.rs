@@ -4,20 +4,24 @@
 use std::fmt;
 
 use tracing::{Event, Subscriber};
-use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::field::{RecordFields, VisitOutput as _};
+use tracing_subscriber::fmt::format::{DefaultVisitor, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
+use super::plain::PlainFields;
 use crate::primitives::terminal::{escape, escape_lines};
 
-/// Formats the message and the fields of a text line as usual, and then escapes them.
+/// Formats the message and the [`PlainFields`] of a text line, and then escapes them.
 pub(super) struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
         let mut text = String::new();
-        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        let is_line_empty = true;
+        let mut visitor = PlainFields(DefaultVisitor::new(Writer::new(&mut text), is_line_empty));
+        fields.record(&mut visitor);
+        visitor.0.finish()?;
         writer.write_str(&escape(&text))
     }
 }
@@ -78,6 +82,18 @@ mod tests {
             tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap());
         let line = log_and_read_line(builder.fmt_fields(EscapedFields).finish(), &file);
         assert!(line.ends_with(r"key=a\u001b[2J\n\u009b\u202e"), "{line}");
+    }
+
+    #[test]
+    fn a_text_line_omits_empty_and_superseded_fields() {
+        let file = NamedTempFile::new().unwrap();
+        let builder =
+            tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap());
+        tracing::subscriber::with_default(builder.fmt_fields(EscapedFields).finish(), || {
+            tracing::info!(sink = "tasks", fix = "", events = 1, again = 1, "retrying");
+        });
+        let line = fs::read_to_string(&file).unwrap();
+        assert!(line.ends_with("retrying sink=\"tasks\" events=1\n"), "{line}");
     }
 
     #[test]

@@ -94,7 +94,7 @@ impl SessionReceipts {
 
         let new_horizon = state.registry.receipts.map(|period| period.horizon);
         if old_horizon != new_horizon {
-            info!(horizon = %now.time, "rows need a receipt from now on");
+            info!(horizon = %now.time, "recording delivery receipts for new rows");
         }
         Ok(())
     }

@@ -86,7 +86,9 @@ impl Intake {
     /// Hands the rest of the session's changes to a lookahead, unless there already is one or intake has stopped.
     pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
         if self.lookahead.is_none() && self.halt_reason.is_none() && !self.needs_reopen {
-            info!("the window is full during an outage; reading ahead to probe other destinations");
+            info!(
+                "the event buffer is full during an outage; reading ahead for other destinations"
+            );
             self.lookahead = Some(Lookahead::new(cx));
             self.has_discarded = true;
         }

@@ -41,7 +41,12 @@ impl<B> Relay<B> {
             if last_reported.is_none()
                 && let Some(StaleSchemas { subject, reason, fix, .. }) = &stale
             {
-                warn!(subject, reason, fix, "cannot refresh a schema; the loaded versions decide");
+                warn!(
+                    subject,
+                    reason,
+                    fix,
+                    "cannot refresh a schema; using the versions that are already loaded"
+                );
             }
             if stale != last_reported {
                 last_reported.clone_from(&stale);

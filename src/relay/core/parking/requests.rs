@@ -226,7 +226,7 @@ impl Parker {
         // A selected key may be missing from the summary of the queues, but it has at least one event.
         let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
-        info!(?answer, "retrying parked events at an operator's request");
+        info!(events, keys, ?answer, "retrying parked events at an operator's request");
         cx.pipeline.journal.log_activity(
             Tone::Plain,
             format!("an operator retried {}", counted(answer.events, "parked event")),

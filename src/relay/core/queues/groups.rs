@@ -351,7 +351,7 @@ impl FailureGroups {
         let reportable = resolved.into_iter().filter(|(_, group)| !group.cause.is_schema_wait());
         for (_, group) in reportable.take(MAX_LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
-            info!(destination, was = %failure, "delivery failure resolved");
+            info!(destination, %failure, was = %failure, "delivery failure resolved");
         }
         self.by_cause.retain(|_, id| self.all.contains_key(id));
         self.rejections.retain(|_, streak| self.all.contains_key(&streak.group));

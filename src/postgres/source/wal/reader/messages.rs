@@ -187,6 +187,7 @@ impl Reader {
             warn!(
                 prefix,
                 held_back,
+                suppressed = held_back,
                 "ignoring a non-transactional logical message; write events with \
                  `pg_logical_emit_message(true, …)`"
             );
@@ -326,7 +327,7 @@ impl Reader {
             return;
         }
         if let Some(held_back) = self.warn_limit(relation_id, operation).admit(Instant::now()) {
-            warn!(%table, operation, held_back, "only inserts are events; this change is ignored");
+            warn!(%table, operation, held_back, suppressed = held_back, "only inserts are events; this change is ignored");
         }
     }
 

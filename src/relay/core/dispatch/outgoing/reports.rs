@@ -438,7 +438,13 @@ impl SinkDispatcher {
 
         self.metrics.retries.inc_by(requeued);
         if requeued > 0 {
-            info!(sink = self.name, again = requeued, ?pace, "retrying unacknowledged events");
+            info!(
+                sink = self.name,
+                events = requeued,
+                again = requeued,
+                ?pace,
+                "retrying unacknowledged events"
+            );
         }
     }
 
