@@ -14,7 +14,7 @@ use crate::config::{Config, PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, functions};
 use crate::postgres::preflight::slot_incompatibility;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::replication::slot;
+use crate::postgres::replication::{publication, slot};
 use crate::postgres::setup::live;
 use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::shards;
@@ -67,6 +67,8 @@ pub struct RecoverPlan<'a> {
     pub slot_outcome: SlotOutcome,
     /// Whether the recovery sends rows that may have been delivered long ago.
     pub may_redeliver: bool,
+    /// Whether the relay cannot start until `init` has created its publication.
+    pub lacks_publication: bool,
 }
 
 /// What happens to the replication slot in the recovery.
@@ -178,6 +180,8 @@ pub async fn plan(
         (Source::Tables, SourceMode::Wal) => SlotOutcome::Created,
         (Source::Tables, SourceMode::Table) => SlotOutcome::None,
     };
+    let lacks_publication = source.mode == SourceMode::Wal
+        && !publication::exists(&session, &source.publication).await?;
     Ok(RecoverPlan {
         session,
         config,
@@ -189,6 +193,7 @@ pub async fn plan(
         pending: pending.filter(|it| !it.is_empty()),
         slot_outcome,
         may_redeliver,
+        lacks_publication,
     })
 }
 

@@ -19,6 +19,7 @@ mod sink;
 mod url;
 mod summary;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::mem;
 use std::time::Duration;
@@ -40,6 +41,7 @@ use crate::postgres::setup::discovery::FoundServer;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::counted;
+use crate::relay::report::journal::{Journal, SampledOutcome};
 use crate::relay::report::state::{RelayStatus, State};
 use crate::report::finding::Finding;
 
@@ -246,12 +248,32 @@ pub(super) fn write_stderr(text: &str) {
     io::stderr().write_all(escape_lines(text).as_bytes()).ok();
 }
 
+/// Names some of the topics, exchanges or subjects of recently delivered events, so that the user knows where to look.
+fn recent_destinations_clause(journal: &Journal) -> String {
+    const MAX_NAMED_DESTINATIONS: usize = 3;
+
+    let mut names = BTreeSet::new();
+    for event in journal.events_after(0).iter().rev() {
+        // The path `/` says nothing about a webhook.
+        let has_name = !matches!(event.destination.as_str(), "" | "/");
+        let is_delivered = matches!(event.outcome, SampledOutcome::Acknowledged);
+        if is_delivered && has_name && names.len() < MAX_NAMED_DESTINATIONS {
+            names.insert(format!("`{}`", event.destination));
+        }
+    }
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(", recently to {}", Vec::from_iter(names).join(", "))
+}
+
 /// Prints a trial's changes of state until the relay ends.
 ///
 /// `reading_message` is printed when the relay first streams, and "resumed" on later occasions. If there is a
 /// `sink_address`, the running total of delivered events is printed too.
 pub(super) async fn report_progress(
     mut status: watch::Receiver<RelayStatus>,
+    journal: Journal,
     mut reading_message: String,
     sink_address: Option<String>,
 ) {
@@ -278,7 +300,9 @@ pub(super) async fn report_progress(
         if let Some(sink_address) = &sink_address
             && delivered != reported_count
         {
-            print_step("sent", &format!("{} to {sink_address}", counted(delivered, "event")));
+            let events = counted(delivered, "event");
+            let destinations = recent_destinations_clause(&journal);
+            print_step("sent", &format!("{events} to {sink_address}{destinations}"));
             reported_count = delivered;
             sleep(COUNT_REPORT_INTERVAL).await;
         }

@@ -12,7 +12,7 @@ use super::screen::print;
 use super::{ConfigArgs, output_failure, prompt, runtime};
 use crate::admin::recover::{self, RecoverOptions, RecoverPlan, RecoveryStart, SlotOutcome};
 use crate::config::{Config, PostgresConfig, Secret, SinkConfig};
-use crate::primitives::advice::{RESEND, RUN};
+use crate::primitives::advice::{INIT, RESEND, RUN};
 use crate::primitives::failure::Failure;
 
 const EXAMPLES: &str = "\
@@ -213,10 +213,25 @@ impl RecoverArgs {
             }
         }
 
+        let lacks_publication = plan.lacks_publication;
+        if lacks_publication {
+            let publication = &config.source.publication;
+            lines.push((
+                "warning",
+                format!(
+                    "the recovery cannot start, because publication {publication} does not exist"
+                ),
+            ));
+        }
+
         if self.dry_run {
             return print_steps(&lines);
         }
         lines.push(match recover::apply(plan).await? {
+            // This request does not cover the rows that are written between now and the creation of the publication.
+            _ if lacks_publication => {
+                ("next", format!("run `{INIT} --url ADMIN`, and then repeat this command"))
+            }
             RecoveryStart::Now => ("next", "the running relay starts the recovery now".to_owned()),
             RecoveryStart::NextConnection => {
                 let run = format!("`{RUN}`");

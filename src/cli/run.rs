@@ -222,7 +222,12 @@ async fn run_relay(
 
     if let Some(Trial { discovered, plan }) = trial {
         let summary = discovered.startup_summary(plan, config.http_listen);
-        tokio::spawn(direct::report_progress(relay.status(), summary, discovered.sink_address()));
+        tokio::spawn(direct::report_progress(
+            relay.status(),
+            relay.journal.clone(),
+            summary,
+            discovered.sink_address(),
+        ));
     }
     service.run(relay, control_requests).await
 }

@@ -17,6 +17,7 @@ use crate::admin::trace::{EventState, StoredRecord, TraceTarget, TracedEvent, re
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
+use crate::service::status::ProblemKind;
 
 /// How long to wait for the running relay. The time is short, because a relay that is not streaming never answers.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -111,8 +112,35 @@ impl TraceArgs {
             );
         }
         let mut screen = Screen::scrolling();
-        events.iter().try_for_each(|event| screen.show(&event_lines(event)).map_err(output_failure))
+        for event in &events {
+            screen.show(&event_lines(event)).map_err(output_failure)?;
+        }
+
+        let is_any_waiting = events
+            .iter()
+            .any(|event| matches!(event.state, EventState::InFlight | EventState::NotRead));
+        if is_any_waiting
+            && let Some(client) = relay_client
+            && let Some(lines) = delay_lines(client).await
+        {
+            screen.show(&lines).map_err(output_failure)?;
+        }
+        Ok(())
     }
+}
+
+/// Formats the first of the running relay's problems that can delay events, if it has one.
+async fn delay_lines(client: &RelayClient) -> Option<Vec<StatusLine>> {
+    use ProblemKind::{Blocked, Halted, Paused, SinkDown, SlotLost, SourceUnreachable};
+
+    let problems = timeout(RELAY_TIMEOUT, client.problems()).await.ok()?;
+    let problem = problems.into_iter().find(|problem| {
+        matches!(problem.kind, SlotLost | Halted | SourceUnreachable | SinkDown | Blocked | Paused)
+    })?;
+    Some(vec![
+        StatusLine::new("relay", problem.cause).with_tone(Tone::Warning),
+        StatusLine::new("fix", problem.fix),
+    ])
 }
 
 /// Formats one traced event for a terminal.

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::StoredRecord;
 use crate::postgres::jobs::schedule::{ScheduleTable, ScheduledRow};
 use crate::postgres::store::receipts::UnaccountedRow;
-use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, WAIT};
+use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, TRACE, WAIT};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::ParkedAnswer;
 use crate::relay::parked::{ParkedState, qualified_name};
@@ -186,11 +186,11 @@ impl TracedEvent {
         match (in_memory, gap) {
             (Some(found), _) if found.waiting > 0 => event.with_state(
                 EventState::InFlight,
-                "in flight: it or an earlier event of its key was rejected, and awaits a retry",
+                "in flight: its key awaits a retry after a rejection; the relay's log names the event and the error",
             ),
             (Some(found), _) if found.events > 0 => event.with_state(
                 EventState::InFlight,
-                "in flight: the relay has read it, and has no stored acknowledgement yet",
+                "in flight: the relay has read it, but has not recorded its delivery yet",
             ),
             (_, Some(gap)) => event.with_state(
                 EventState::NotRead,
@@ -232,7 +232,7 @@ impl TracedEvent {
     pub(super) fn exempt(self) -> Self {
         Self { next_step: self.resend_step(), ..self }.with_state(
             EventState::Unknown,
-            "unknown: its row counts as published, and is exempt because receipts were lost at that time",
+            "unknown: the relay is past its row, but the delivery receipts of that time were lost",
         )
     }
 
@@ -247,18 +247,25 @@ impl TracedEvent {
     /// has a receipt, if there is such a time.
     pub(super) fn unknown(self, since: Option<Timestamp>) -> Self {
         let description = match (since, self.has_row) {
-            (Some(since), false) => format!("unknown, or expired before {since}"),
+            (Some(since), false) => format!(
+                "unknown: no row has this ID, and no delivery of it is recorded since {since}"
+            ),
             (None, false) => {
                 "unknown: it has neither a row nor a receipt, and not every event has a receipt"
                     .to_owned()
             }
             (Some(since), true) => format!(
-                "unknown: its row counts as published, and needs no receipt because it precedes {since}"
+                "unknown: its row is older than the delivery receipts, which begin at {since}; either it predates \
+                 this relay and may never have been sent, or no receipt was kept"
             ),
-            (None, true) => "unknown: its row counts as published, and needs no receipt".to_owned(),
+            (None, true) => {
+                "unknown: the relay is past its row, but no receipt shows whether it was sent"
+                    .to_owned()
+            }
         };
+        let trace_key = TRACE.with_args(["--key", self.id.as_str()]);
         let next_step = self.resend_step().unwrap_or(format!(
-            "check the ID; if the application deletes rows, run `{WAIT}` and trace it again"
+            "if this is a key, run `{trace_key}`; if the application deletes rows, run `{WAIT}` and trace it again"
         ));
         Self { expired_before: since, next_step: Some(next_step), ..self }
             .with_state(EventState::Unknown, &description)

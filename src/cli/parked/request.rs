@@ -13,6 +13,7 @@ use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
+use crate::service::status::Problem;
 
 /// An HTTP client for all selected shards of a relay.
 #[derive(Clone, Debug)]
@@ -56,6 +57,20 @@ impl RelayClient {
         if !warnings.is_empty() {
             prompt::warn_and_count_down(&warnings.join("; "), skips_countdown);
         }
+    }
+
+    /// Returns the current problems of the shards that answer.
+    pub(in crate::cli) async fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for peer in &self.peers {
+            if let Ok(status) = self.checked_status(peer).await
+                && let Some(listed) = status.get("problems")
+                && let Ok(listed) = serde_json::from_value::<Vec<Problem>>(listed.clone())
+            {
+                problems.extend(listed);
+            }
+        }
+        problems
     }
 
     /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if another relay listens on the configured address.

@@ -22,7 +22,10 @@ impl Settings {
             "role `{}` requires a password, but none is configured",
             self.user
         ))
-        .fix("set the environment variable `PGPASSWORD` or `source.postgres.password`")
+        .fix(
+            "set the environment variable `PGPASSWORD`, or add the password to the URL; \
+             `source.postgres.password` also works, but not for a role given with `--url`",
+        )
     }
 
     /// Returns a copy of the settings with the current password. This blocks while a password command runs or AWS responds.

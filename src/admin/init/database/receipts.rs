@@ -53,7 +53,7 @@ impl Init<'_> {
             live::migrate(session, &schema::create_sql()).await?;
             self.report(
                 "created",
-                "table pgoutbox.receipts; a running relay uses it after a reload",
+                "table pgoutbox.receipts; if a relay is already running, reload it",
             )?;
         }
 

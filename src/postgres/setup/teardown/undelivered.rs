@@ -9,12 +9,12 @@
 use std::sync::Arc;
 
 use super::target::DropTarget;
-use crate::config::PostgresConfig;
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::{publication, slot};
 use crate::postgres::store::state::Source;
 use crate::postgres::store::{RelayView, UnprocessedRows, lease, relays};
-use crate::primitives::advice::{PARKED_LIST, RECOVER};
+use crate::primitives::advice::{INIT, PARKED_LIST, RECOVER};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
@@ -137,10 +137,15 @@ impl DropTarget {
             return Ok(None);
         }
 
+        let lacks_publication = source.mode == SourceMode::Wal
+            && !publication::exists(session, &source.publication).await?;
         // A relay that reads its tables delivers these rows automatically, unless its state was restored from a dump.
         let fix = match stored.is_trusted && state.checkpoint.source == Source::Tables {
+            _ if lacks_publication => format!(
+                "recreate the publication with `{INIT} --url ADMIN`, request a backfill with `{RECOVER}`, and {RUN_RELAY_FIX}"
+            ),
             true => RUN_RELAY_FIX.to_owned(),
-            false => format!("deliver them with `{RECOVER}`, or discard them:"),
+            false => format!("request a backfill with `{RECOVER}`, and {RUN_RELAY_FIX}"),
         };
         Ok(Some((format!("may have undelivered rows: {unprocessed}"), fix)))
     }

@@ -365,7 +365,8 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
         }
         (_, 0) => (
             "running",
-            "no action is needed, unless it stays at 0: it waits for older transactions to end",
+            "no action is needed, because the count rises only after each batch; if no events are delivered, \
+             look for a long-running transaction",
         ),
         _ => ("running", NO_ACTION),
     };

@@ -13,6 +13,7 @@ on_each_postgres!(drop_removes_what_init_created_and_is_idempotent);
 on_postgres!(
     drop_finds_undelivered_logical_messages_behind_unrelated_ones,
     drop_keeps_what_others_made_or_need,
+    the_advice_after_a_dropped_publication_delivers_the_rows,
     an_owner_without_replication_creates_and_drops_the_relay,
     check_reports_an_abandoned_slot_and_its_fix_drops_it,
     a_lost_slot_with_unprocessed_rows_is_dropped_only_with_force,
@@ -243,6 +244,27 @@ async fn a_lost_slot_with_unprocessed_rows_is_dropped_only_with_force(server: Se
     assert_drop_refuses(&database, &settings, &["1 row is not known to be published"]).await;
     run_drop_ok(&database, &settings, &["--force"]).await;
     assert_eq!(relay_objects(&database).await, [""; 0]);
+}
+
+async fn the_advice_after_a_dropped_publication_delivers_the_rows(server: Server) {
+    let database = Database::create(server, "nopub").await;
+    let settings = stdout_settings(&database);
+    init(&database, &settings, &["--create-table"]).await;
+    database.sql().run(&format!("DROP PUBLICATION {}", database.name())).await;
+    insert_event(&database).await;
+
+    let planned = run_command(&settings, "recover", &["--dry-run"]).await;
+    assert!(planned.stdout.contains("the recovery cannot start"), "{planned:?}");
+
+    let refusal = run_drop(&database, &settings, &[]).await;
+    let (_, fix) = refusal.stderr.split_once("fix:").unwrap();
+    // The third command would discard the rows instead.
+    for command in &code_spans(fix)[..2] {
+        Relay::run_command_line(&settings, &command.replace("ADMIN", &database.admin_url()));
+    }
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_printed(1).await;
+    assert!(relay.terminate().await.success());
 }
 
 async fn drop_refuses_to_run_on_a_standby(server: Server) {

@@ -70,7 +70,7 @@ async fn receipts_expire_after_their_audit(server: Server) {
     .await;
     // Retention deletes the audited row 1, but must keep the unaccounted row 2.
     outbox.clean_until_remaining_ids("2").await;
-    outbox.assert_exit_and_output("trace 1", 0, &["unknown, or expired before"]);
+    outbox.assert_exit_and_output("trace 1", 0, &["no delivery of it is recorded since"]);
     assert_eq!(outbox.traced_state(2), "unaccounted");
 }
 

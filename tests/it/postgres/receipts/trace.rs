@@ -77,7 +77,11 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
     assert_eq!(outbox.traced_state(1), "delivered");
     // An unused ID, SQL syntax, a terminal escape sequence and a number beyond `bigint` are all just unknown.
     for id in ["99", "';--", "\u{1b}[2J", "99999999999999999999"] {
-        outbox.assert_exit_and_output(&format!("trace {id}"), 0, &["unknown, or expired before"]);
+        outbox.assert_exit_and_output(
+            &format!("trace {id}"),
+            0,
+            &["no delivery of it is recorded since"],
+        );
     }
 }
 
