@@ -129,18 +129,28 @@ impl TraceArgs {
     }
 }
 
-/// Formats the first of the running relay's problems that can delay events, if it has one.
+/// Formats what the running relay knows about delayed events, if anything. It need not concern the traced event.
 async fn delay_lines(client: &RelayClient) -> Option<Vec<StatusLine>> {
     use ProblemKind::{Blocked, Halted, Paused, SinkDown, SlotLost, SourceUnreachable};
 
-    let problems = timeout(RELAY_TIMEOUT, client.problems()).await.ok()?;
-    let problem = problems.into_iter().find(|problem| {
+    let statuses = timeout(RELAY_TIMEOUT, client.statuses()).await.ok()?;
+    let problem = statuses.iter().flat_map(|status| &status.problems).find(|problem| {
         matches!(problem.kind, SlotLost | Halted | SourceUnreachable | SinkDown | Blocked | Paused)
-    })?;
-    Some(vec![
-        StatusLine::new("relay", problem.cause).with_tone(Tone::Warning),
-        StatusLine::new("fix", problem.fix),
-    ])
+    });
+    if let Some(problem) = problem {
+        return Some(vec![
+            StatusLine::new("relay", &problem.cause).with_tone(Tone::Warning),
+            StatusLine::new("fix", &problem.fix),
+        ]);
+    }
+
+    // A rejection is not listed as a problem during its first retries.
+    statuses.iter().find_map(|status| {
+        let oldest = status.relay.blocked_by.as_ref()?;
+        let text =
+            format!("its oldest waiting event is `{}`: {}", oldest.event, oldest.reason.as_ref()?);
+        Some(vec![StatusLine::new("relay", text).with_tone(Tone::Warning)])
+    })
 }
 
 /// Formats one traced event for a terminal.

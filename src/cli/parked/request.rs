@@ -13,7 +13,7 @@ use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
-use crate::service::status::Problem;
+use crate::service::status::StatusSnapshot;
 
 /// An HTTP client for all selected shards of a relay.
 #[derive(Clone, Debug)]
@@ -59,18 +59,17 @@ impl RelayClient {
         }
     }
 
-    /// Returns the current problems of the shards that answer.
-    pub(in crate::cli) async fn problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
+    /// Returns the status of each shard that answers.
+    pub(in crate::cli) async fn statuses(&self) -> Vec<StatusSnapshot> {
+        let mut statuses = Vec::new();
         for peer in &self.peers {
-            if let Ok(status) = self.checked_status(peer).await
-                && let Some(listed) = status.get("problems")
-                && let Ok(listed) = serde_json::from_value::<Vec<Problem>>(listed.clone())
+            if let Ok(json) = self.checked_status(peer).await
+                && let Ok(status) = serde_json::from_value(json)
             {
-                problems.extend(listed);
+                statuses.push(status);
             }
         }
-        problems
+        statuses
     }
 
     /// Fetches `/status`, and returns `Value::Null` if the answer is not JSON. Fails if another relay listens on the configured address.

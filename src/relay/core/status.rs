@@ -89,7 +89,7 @@ impl StatusView<'_> {
         let queues = self.parker.queues();
         let unsettled = self.parker.unsettled_count(self.cx);
         let confirmed = self.cx.acks.confirmed();
-        debug!(unsettled, %confirmed, "tick");
+        debug!(events = unsettled, unsettled, %confirmed, "tick");
 
         let describe_gap = |gap: &Failure| {
             PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
