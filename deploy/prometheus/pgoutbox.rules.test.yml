@@ -1,6 +1,7 @@
 # promtool test rules pgoutbox.rules.test.yml
 #
 # Each rule is tested pending, firing and resolved for relay `orders`. Relay `payments` stays just within the threshold.
+# Only the cases about pauses have the pause gauges, so the others show that the rules work without them.
 rule_files: [pgoutbox.rules.yml]
 evaluation_interval: 15s
 tests:
@@ -1148,3 +1149,202 @@ tests:
       - eval_time: 9m
         alertname: PgoutboxSlotNotSynchronized
         exp_alerts: []
+  - name: PgoutboxPauseForgotten
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_indefinite_pause_seconds{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "3500+15x12 0x8"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgoutboxPauseForgotten
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: PgoutboxPauseForgotten
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pgoutbox, relay: orders}
+            exp_annotations:
+              summary: "orders: a sink has been paused for over an hour, with no expiry"
+              description: "Its events accumulate. `pgoutbox status` shows who paused it and why, and `pgoutbox resume` ends the pause."
+              runbook_url: docs/runbooks/pause-forgotten.md
+      - eval_time: 4m
+        alertname: PgoutboxPauseForgotten
+        exp_alerts: []
+  - name: PgoutboxReloadRefused
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_reload_refused{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x12 0x8"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgoutboxReloadRefused
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: PgoutboxReloadRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders: a reload of the configuration was refused"
+              description: "The relay keeps its previous configuration, and its next start may fail. `pgoutbox reload` shows the error."
+              runbook_url: docs/runbooks/reload-refused.md
+      - eval_time: 4m
+        alertname: PgoutboxReloadRefused
+        exp_alerts: []
+  - name: A paused sink is ignored, while the other sink, which fails after 5 minutes, is not
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_sink_paused{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
+        values: "1x40"
+      - series: 'pgoutbox_sink_paused{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "0x40"
+      - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
+        values: "1x8 0x31"
+      - series: 'pgoutbox_sink_connected{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "1x20 0x19"
+      - series: 'pgoutbox_sink_blocked{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
+        values: "1x40"
+      - series: 'pgoutbox_events_failed_total{job="pgoutbox", instance="a:7432", relay="orders", sink="billing", reason="timeout"}'
+        values: "0+100x40"
+      - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="events"}'
+        values: "7x40"
+      - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x40"
+      - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0x20 1x19"
+      - series: 'pgoutbox_parked_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "90x20 92x19"
+      - series: 'pgoutbox_paused_events{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
+        values: "90x40"
+      - series: 'pgoutbox_paused_parked_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "90x40"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: PgoutboxBrokerBlocked
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: PgoutboxBrokerUnreachable
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: PgoutboxPublishErrors
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: PgoutboxParked
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: PgoutboxNothingDelivered
+        exp_alerts: []
+      - eval_time: 9m
+        alertname: PgoutboxBrokerUnreachable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432", sink: events}
+            exp_annotations:
+              summary: "orders cannot reach the broker of sink events"
+              description: "Delivery to this sink has stopped. Its events are parked if another sink is connected; otherwise they wait and WAL accumulates."
+              runbook_url: docs/runbooks/broker-unreachable.md
+      - eval_time: 9m
+        alertname: PgoutboxParked
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders: 2 events are parked"
+              description: "Undeliverable events are blocking their ordering keys; other keys continue. Run pgoutbox parked list to see the causes."
+              runbook_url: docs/runbooks/parked.md
+      - eval_time: 9m
+        alertname: PgoutboxNothingDelivered
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders has delivered nothing for five minutes, and 2 events are waiting"
+              description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
+              runbook_url: docs/runbooks/nothing-delivered.md
+      - eval_time: 9m
+        alertname: PgoutboxWindowFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders: the window is full of undeliverable events"
+              description: "Reading has stopped until the oldest event is settled or parked. Run pgoutbox status to identify it."
+              runbook_url: docs/runbooks/window-full.md
+  - name: Pausing every sink for 6 minutes silences delays, but not WAL, disk, full parking or halts
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_sink_paused{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
+        values: "1x24 0x11"
+      - series: 'pgoutbox_events_delivered_total{job="pgoutbox", instance="a:7432", relay="orders", sink="billing"}'
+        values: "7x36"
+      - series: 'pgoutbox_state{job="pgoutbox", instance="a:7432", relay="orders", state="halted"}'
+        values: "1x36"
+      - series: 'pgoutbox_window_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "12000x36"
+      - series: 'pgoutbox_window_full{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "1x36"
+      - series: 'pgoutbox_slot_lag_seconds{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "900x36"
+      - series: 'pgoutbox_seconds_since_confirm{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "900x36"
+      - series: 'pgoutbox_schedule_overdue_seconds{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "900x36"
+      - series: 'pgoutbox_slot_confirmed_lag_bytes{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "2147483648x36"
+      - series: 'pgoutbox_slot_seconds_to_full_disk{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "600x36"
+      - series: 'pgoutbox_parked_share{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0.9x36"
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PgoutboxBacklog
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: PgoutboxWindowFull
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: PgoutboxSlotLagSeconds
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: PgoutboxScheduleOverdue
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: PgoutboxNothingDelivered
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: PgoutboxSlotLagBytes
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders is 2GiB of WAL behind"
+              description: "The confirmed position is lagging behind the end of the WAL."
+              runbook_url: docs/runbooks/slot-lag-bytes.md
+      - eval_time: 6m
+        alertname: PgoutboxDiskExhaustionImminent
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders: the WAL will fill its volume in 10m 0s"
+              description: "PostgreSQL shuts down when it cannot write WAL. Add disk space now, then find the cause."
+              runbook_url: docs/runbooks/disk-exhaustion.md
+      - eval_time: 6m
+        alertname: PgoutboxParkingFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders: the parked events table is 90% full"
+              description: "At the limit, undeliverable events wait in memory and WAL accumulates."
+              runbook_url: docs/runbooks/parking-full.md
+      - eval_time: 6m
+        alertname: PgoutboxHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: pgoutbox, relay: orders, instance: "a:7432", state: halted}
+            exp_annotations:
+              summary: "orders is halted"
+              description: "Operator action is required. Nothing past the error is confirmed, so WAL accumulates."
+              runbook_url: docs/runbooks/halted.md
+      - eval_time: 6m30s
+        alertname: PgoutboxPositionStuck
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: PgoutboxPositionStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pgoutbox, relay: orders, instance: "a:7432"}
+            exp_annotations:
+              summary: "orders: the confirmed position has stalled while WAL is growing"
+              description: "PostgreSQL retains all WAL after the confirmed position, even if the relay reports ready."
+              runbook_url: docs/runbooks/position-stuck.md

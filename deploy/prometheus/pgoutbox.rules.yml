@@ -6,12 +6,18 @@
 #
 # PgoutboxPublicationGap and PgoutboxPositionStuck report conditions that the relay itself detects.
 #
+# The rules ignore a paused sink and its events. The rules about delays are also silent while every sink is paused, and for one
+# more minute. A relay that lacks the pause gauges counts as not paused, so use them only after `unless`, or with an `or` fallback.
+#
 # Tests: promtool test rules pgoutbox.rules.test.yml
 groups:
   - name: pgoutbox-delivery
     rules:
       - alert: PgoutboxBacklog
-        expr: pgoutbox_window_events > 10000
+        expr: |
+          pgoutbox_window_events > 10000
+          unless
+          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
         for: 5m
         labels:
           severity: warning
@@ -21,9 +27,12 @@ groups:
           runbook_url: docs/runbooks/backlog.md
       - alert: PgoutboxNothingDelivered
         expr: |
-          (pgoutbox_window_events + pgoutbox_parked_events or pgoutbox_window_events) > 0
+          (pgoutbox_window_events + pgoutbox_parked_events or pgoutbox_window_events)
+          - (sum without (sink) (pgoutbox_paused_events) or 0 * pgoutbox_window_events) > 0
           and on (job, instance, relay, shard)
           sum by (job, instance, relay, shard) (increase(pgoutbox_events_delivered_total[2m])) == 0
+          unless
+          min without (sink) (pgoutbox_sink_paused) == 1
         for: 3m
         labels:
           severity: critical
@@ -32,7 +41,10 @@ groups:
           description: "Events were read, but no broker has acknowledged any. Run pgoutbox status to find the cause."
           runbook_url: docs/runbooks/nothing-delivered.md
       - alert: PgoutboxBrokerUnreachable
-        expr: pgoutbox_sink_connected == 0
+        expr: |
+          pgoutbox_sink_connected == 0
+          unless
+          pgoutbox_sink_paused == 1
         for: 30s
         labels:
           severity: critical
@@ -45,6 +57,8 @@ groups:
           pgoutbox_sink_blocked == 1
           and
           pgoutbox_sink_connected == 1
+          unless
+          pgoutbox_sink_paused == 1
         for: 15s
         labels:
           severity: warning
@@ -53,7 +67,7 @@ groups:
           description: "The broker is connected but is not accepting events. Check for a full queue, too few replicas, a resource alarm or a missing topic."
           runbook_url: docs/runbooks/broker-blocked.md
       - alert: PgoutboxPublishErrors
-        expr: 60 * sum by (job, instance, relay, shard) (rate(pgoutbox_events_failed_total[2m])) > 10
+        expr: 60 * sum by (job, instance, relay, shard) (rate(pgoutbox_events_failed_total[2m]) unless ignoring (reason) pgoutbox_sink_paused == 1) > 10
         for: 1m
         labels:
           severity: warning
@@ -71,7 +85,7 @@ groups:
           description: "The lag excludes the configured delay. Run pgoutbox status to see the cause."
           runbook_url: docs/runbooks/lag.md
       - alert: PgoutboxParked
-        expr: pgoutbox_parked_events > 0
+        expr: (pgoutbox_parked_events - pgoutbox_paused_parked_events or pgoutbox_parked_events) > 0
         for: 0s
         labels:
           severity: warning
@@ -89,7 +103,10 @@ groups:
           description: "At the limit, undeliverable events wait in memory and WAL accumulates."
           runbook_url: docs/runbooks/parking-full.md
       - alert: PgoutboxWindowFull
-        expr: pgoutbox_window_full == 1
+        expr: |
+          pgoutbox_window_full == 1
+          unless
+          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
         for: 0s
         labels:
           severity: critical
@@ -179,7 +196,10 @@ groups:
           description: "Receipts do not expire until their rows are audited. `pgoutbox audit` names a table that cannot be read."
           runbook_url: docs/runbooks/audit-overdue.md
       - alert: PgoutboxScheduleOverdue
-        expr: pgoutbox_schedule_overdue_seconds > 300
+        expr: |
+          pgoutbox_schedule_overdue_seconds > 300
+          unless
+          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
         for: 2m
         labels:
           severity: warning
@@ -205,6 +225,24 @@ groups:
           summary: "{{ $labels.relay }}: Cassandra buckets with unread rows: {{ $value }}"
           description: "The partition or bucket of these rows does not follow the configuration. `pgoutbox audit` lists them, and resends or accepts them."
           runbook_url: docs/runbooks/unread-buckets.md
+      - alert: PgoutboxPauseForgotten
+        expr: max by (job, relay) (pgoutbox_indefinite_pause_seconds) > 3600
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: a sink has been paused for over an hour, with no expiry"
+          description: "Its events accumulate. `pgoutbox status` shows who paused it and why, and `pgoutbox resume` ends the pause."
+          runbook_url: docs/runbooks/pause-forgotten.md
+      - alert: PgoutboxReloadRefused
+        expr: pgoutbox_reload_refused == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: a reload of the configuration was refused"
+          description: "The relay keeps its previous configuration, and its next start may fail. `pgoutbox reload` shows the error."
+          runbook_url: docs/runbooks/reload-refused.md
   - name: pgoutbox-slot
     rules:
       - alert: PgoutboxSlotLagBytes
@@ -217,7 +255,10 @@ groups:
           description: "The confirmed position is lagging behind the end of the WAL."
           runbook_url: docs/runbooks/slot-lag-bytes.md
       - alert: PgoutboxSlotLagSeconds
-        expr: pgoutbox_slot_lag_seconds > 300
+        expr: |
+          pgoutbox_slot_lag_seconds > 300
+          unless
+          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
         for: 30s
         labels:
           severity: warning
@@ -331,7 +372,10 @@ groups:
           description: "No running instance holds the slot. Nothing is delivered, and WAL accumulates."
           runbook_url: docs/runbooks/no-relay-active.md
       - alert: PgoutboxPositionStuck
-        expr: pgoutbox_seconds_since_confirm > 600
+        expr: |
+          pgoutbox_seconds_since_confirm > 600
+          unless
+          min without (sink) (max_over_time(pgoutbox_sink_paused[1m])) == 1
         for: 0s
         labels:
           severity: warning

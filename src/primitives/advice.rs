@@ -20,6 +20,7 @@ pub const PARKED_RETRY: OwnCommand = OwnCommand("parked retry");
 pub const PARKED_SHOW: OwnCommand = OwnCommand("parked show");
 pub const PARKED_SKIP: OwnCommand = OwnCommand("parked skip");
 pub const RECOVER: OwnCommand = OwnCommand("recover");
+pub const RELOAD: OwnCommand = OwnCommand("reload");
 pub const RESEND: OwnCommand = OwnCommand("resend");
 pub const RESHARD: OwnCommand = OwnCommand("reshard");
 pub const RESUME: OwnCommand = OwnCommand("resume");

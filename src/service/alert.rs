@@ -95,6 +95,7 @@ async fn run_evaluation_loop(
         let readings = Readings {
             // Retention counts the outbox tables that lack tomorrow's partition, and publishes that only as a metric.
             missing_partitions: metrics.cleaning.missing_partitions.get(),
+            reload: status.reloads.status(),
             ..history.take_readings(
                 status.relay(),
                 // This is the latest sample of the slot and the database.

@@ -8,6 +8,7 @@
 //! | `alert_status` | Defines how an alert rule and its state are shown |
 //! | `reload` | Tracks the attempts to reload the configuration |
 //! | `gaps` | Ranks, counts and describes gaps |
+//! | `pauses` | Separates what a pause explains from the rest of the status, for the alert rules |
 //! | `readings` | Defines the input of gauges and alert rules, its `History` of earlier values, and the `Moment` at which it is taken |
 //! | `figures` | Defines the metrics that alert rules can check |
 //! | `explanation` | Composes the text of a firing alert from its symptom and its cause |
@@ -20,6 +21,7 @@
 mod alert_status;
 mod reload;
 mod gaps;
+mod pauses;
 mod readings;
 mod figures;
 mod explanation;
@@ -127,6 +129,7 @@ impl Status {
             relay: self.relay(),
             monitor: self.monitor_report(),
             time: now,
+            reload: self.reloads.status(),
             ..Readings::default()
         };
         self.metrics.render(gauges::gauges(&readings)?)
@@ -190,7 +193,11 @@ impl Status {
             relay,
             monitor,
         };
-        StatusSnapshot { problems: self.problems.update(&snapshot), ..snapshot }
+        let mut problems = self.problems.update(&snapshot);
+        for problem in &mut problems {
+            problem.link_runbook(&self.config.alerts);
+        }
+        StatusSnapshot { problems, ..snapshot }
     }
 }
 
@@ -434,6 +441,7 @@ mod tests {
         assert_eq!(json["state"], "blocked");
         assert_eq!(json["confirmed_lag_bytes"], 500);
         assert_eq!(json["sinks"][0]["blocked"][0]["destination"], "a");
+        assert_eq!(json["problems"][0]["runbook"], "docs/runbooks/nothing-delivered.md");
     }
 
     #[tokio::test]

@@ -184,6 +184,8 @@ alerts:
     - incomplete_keys: {above: 0}
     - audit_lag_seconds: {above: 1d}
     - schedule_errors: {above: 0}
+    - indefinite_pause_seconds: {above: 1h}
+    - reload_refused: {above: 0}
     - schedule_overdue_seconds: {above: 5m}
     - holding_transaction_seconds: {above: 1m}
     - monitor_up: {above: 0}

@@ -156,7 +156,7 @@ fn expected_condition(rule: &AlertRule) -> String {
             format!(r#"{{status=~"{}"}} == 1"#, worse_statuses.join("|"))
         }
         AlertMetric::SinksDisconnected => "pgoutbox_sink_connected == 0".to_owned(),
-        AlertMetric::ParkedEvents => "pgoutbox_parked_events > 0".to_owned(),
+        AlertMetric::ParkedEvents => "or pgoutbox_parked_events) > 0".to_owned(),
         AlertMetric::MissingPartitions => "pgoutbox_missing_partitions > 0".to_owned(),
         AlertMetric::ManualTableGaps => "pgoutbox_manual_table_gaps > 0".to_owned(),
         AlertMetric::SlotUnsynchronizedStandbys => "unsynchronized_standbys > 0".to_owned(),

@@ -19,9 +19,9 @@ const FOLDER: &str = "docs/runbooks";
 const SECTIONS: [&str; 4] = ["## Meaning", "## Diagnosis", "## Remediation", "## Resolution"];
 
 /// The `pgoutbox` subcommands that a runbook may mention.
-const COMMANDS: [&str; 13] = [
+const COMMANDS: [&str; 16] = [
     "run", "check", "init", "recover", "drop", "status", "alerts", "parked", "reshard", "audit",
-    "tail", "resend", "verify",
+    "tail", "resend", "verify", "pause", "resume", "reload",
 ];
 
 /// Returns the names of the files in [`FOLDER`], without the `.md` extension.
