@@ -29,6 +29,7 @@ mod run;
 mod reload;
 mod status;
 mod parked;
+mod pause;
 mod resend;
 mod audit;
 mod trace;
@@ -99,6 +100,10 @@ enum Command {
     Status(status::StatusArgs),
     /// List, inspect, retry or skip events that could not be delivered
     Parked(parked::ParkedArgs),
+    /// Stop sending to a sink, and keep its events until it is resumed
+    Pause(pause::PauseArgs),
+    /// Continue sending to a paused sink
+    Resume(pause::ResumeArgs),
     /// Resend (replay) delivered events while live delivery continues
     Resend(resend::ResendArgs),
     /// Show what happened to an event: not read yet, in flight, parked, dropped, skipped or delivered
@@ -210,6 +215,8 @@ pub fn main() -> ExitCode {
         Command::Reload(arguments) => reload::run(arguments),
         Command::Status(arguments) => status::run(arguments),
         Command::Parked(arguments) => parked::run(arguments),
+        Command::Pause(arguments) => pause::run_pause(arguments),
+        Command::Resume(arguments) => pause::run_resume(arguments),
         Command::Resend(arguments) => resend::run(arguments),
         Command::Trace(arguments) => trace::run(arguments),
         Command::Wait(arguments) => wait::run(arguments),

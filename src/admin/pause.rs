@@ -1,10 +1,29 @@
 //! Pauses and resumes sinks, for `pgoutbox pause`, `pgoutbox resume` and their HTTP endpoints.
+//!
+//! Both operations only change the stored pauses, which every shard rereads. [`until_confirmed`] waits until they have applied them.
+
+mod confirmation;
 
 use std::time::Duration;
 
-use crate::config::Config;
+pub use self::confirmation::{Confirmation, SinkState, until_confirmed};
+use super::connection;
+use crate::config::{
+    Config, PostgresConfig, RejectionPolicy, SinkConfig, SourceMode, TargetConfig,
+};
+use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::store::members::Members;
+use crate::postgres::store::pause::StoredPauses;
+use crate::postgres::store::{StateFormat, no_relay_failure};
+use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::pause::{Pause, Pauses};
+
+const APPLICATION_NAME: &str = "pgoutbox pause";
+const MAX_PAUSE_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The limit on a reason and on an operator's name, which every status repeats.
+const MAX_TEXT_CHARS: usize = 1000;
 
 #[derive(Clone, Debug)]
 pub struct PauseRequest {
@@ -31,10 +50,174 @@ pub struct PauseChange {
 
 /// Stores a pause, without waiting for the relays. An invalid request is a configuration failure.
 pub async fn pause(config: &Config, request: &PauseRequest) -> Result<PauseChange, Failure> {
-    todo!()
+    let (postgres, set) = require_stored_state(config)?;
+    validate(request)?;
+    let sinks = selected_sinks(config, request.sink.as_deref());
+
+    let session = Box::pin(connect(&postgres, &set)).await?;
+    let mut stored = StoredPauses::lock(&session, &set).await?;
+    let since = stored.now;
+    let micros = request.duration.and_then(|duration| i64::try_from(duration.as_micros()).ok());
+    let until = micros.map(|micros| since.plus_micros(micros));
+    for sink in &sinks {
+        let identity =
+            Pause::of_sink(sink, &config.sinks).ok_or_else(|| unknown_sink(config, sink))?;
+        remove_pause(&mut stored.pauses, sink, &config.sinks);
+        stored.pauses.pauses.push(Pause {
+            reason: request.reason.clone(),
+            operator: request.operator.clone(),
+            since,
+            until,
+            ..identity
+        });
+    }
+
+    let revision = stored.commit(&session, &set).await?;
+    let warnings = pause_warnings(&postgres, &sinks);
+    Ok(PauseChange { revision, sinks, until, warnings })
 }
 
 /// Removes the pause of `sink`, or with `None` every pause, without waiting for the relays.
 pub async fn resume(config: &Config, sink: Option<&str>) -> Result<PauseChange, Failure> {
-    todo!()
+    let (postgres, set) = require_stored_state(config)?;
+    let session = Box::pin(connect(&postgres, &set)).await?;
+    let mut stored = StoredPauses::lock(&session, &set).await?;
+
+    let mut sinks = Vec::new();
+    for name in selected_sinks(config, sink) {
+        if remove_pause(&mut stored.pauses, &name, &config.sinks) {
+            sinks.push(name);
+        } else if !config.sinks.iter().any(|(configured, _)| *configured == name) {
+            return Err(unknown_sink(config, &name));
+        }
+    }
+    if sink.is_none() {
+        // The remaining pauses belong to sinks that the configuration no longer has.
+        sinks.extend(stored.pauses.pauses.drain(..).map(|pause| pause.sink));
+    }
+
+    let revision = if sinks.is_empty() {
+        stored.pauses.revision
+    } else {
+        stored.commit(&session, &set).await?
+    };
+    Ok(PauseChange { revision, sinks, until: None, warnings: Vec::new() })
+}
+
+/// Returns the PostgreSQL configuration and the name of its set of shards. Fails if the relay has no place to store a pause.
+fn require_stored_state(config: &Config) -> Result<(Box<Config<PostgresConfig>>, String), Failure> {
+    let Some(postgres) = config.postgres() else {
+        return Err(Failure::configuration("pausing a sink needs PostgreSQL"));
+    };
+    let Some(set) = postgres.source.sharding.set_name.clone() else {
+        return Err(Failure::configuration("pausing a sink requires `source.postgres.slot`"));
+    };
+    Ok((Box::new(postgres), set))
+}
+
+fn validate(request: &PauseRequest) -> Result<(), Failure> {
+    if request.duration.is_some_and(|duration| duration.is_zero() || duration > MAX_PAUSE_DURATION)
+    {
+        return Err(Failure::configuration(
+            "the duration of a pause must be above zero and at most 365 days",
+        )
+        .fix("omit the duration to pause until you resume"));
+    }
+    let mut texts = request.reason.iter().chain([&request.operator]);
+    if texts.any(|text| text.chars().count() > MAX_TEXT_CHARS) {
+        return Err(Failure::configuration(format!(
+            "the reason and the operator's name may each have at most {MAX_TEXT_CHARS} characters"
+        )));
+    }
+    Ok(())
+}
+
+/// Connects to the primary, and fails unless the set exists with a state format that can store pauses. The configured number
+/// of shards is not checked, so that an operator can pause during a reshard.
+async fn connect(config: &Config<PostgresConfig>, set: &str) -> Result<SqlSession, Failure> {
+    let settings = Settings::from_config(config)?;
+    let session = connection::open_primary(config, &settings, APPLICATION_NAME).await?;
+    let Members(members) = Members::read(&session, set).await?;
+    let member = members.first().ok_or_else(|| no_relay_failure(set))?;
+    if StateFormat::read(&session, &member.slot).await? == StateFormat::V0 {
+        let message = "table `pgoutbox.relay` has state format 0, which cannot store a pause";
+        return Err(Failure::configuration(message)
+            .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
+    }
+    Ok(session)
+}
+
+/// Returns `sink`, or with `None` the names of all sinks.
+fn selected_sinks(config: &Config, sink: Option<&str>) -> Vec<String> {
+    match sink {
+        Some(name) => vec![name.to_owned()],
+        None => config.sinks.iter().map(|(name, _)| name.clone()).collect(),
+    }
+}
+
+fn unknown_sink(config: &Config, name: &str) -> Failure {
+    let names = selected_sinks(config, None).join("`, `");
+    Failure::configuration(format!("the configuration has no sink `{name}`"))
+        .fix(format!("name one of its sinks: `{names}`"))
+}
+
+/// Ends the pause of the sink that has or had this `name`, and returns whether there was one.
+fn remove_pause(pauses: &mut Pauses, name: &str, sinks: &[(String, SinkConfig)]) -> bool {
+    let mut was_paused = false;
+    for mut pause in std::mem::take(&mut pauses.pauses) {
+        if pause.sink == name {
+            was_paused = true;
+        } else if pause.applies_to(name, sinks) {
+            was_paused = true;
+            // The paused sink was renamed. If it was split into several sinks at one address, the others stay paused.
+            pause.other_sinks.push(name.to_owned());
+            if sinks.iter().any(|(other, _)| pause.applies_to(other, sinks)) {
+                pauses.pauses.push(pause);
+            }
+        } else {
+            pauses.pauses.push(pause);
+        }
+    }
+    was_paused
+}
+
+/// Describes the risks of pausing the sinks `paused` with this configuration.
+fn pause_warnings(config: &Config<PostgresConfig>, paused: &[String]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (index, (name, _)) in config.sinks.iter().enumerate() {
+        let has_halting_route = config.routes.iter().any(|route| {
+            route.sink == index
+                && !matches!(route.target, TargetConfig::Nowhere)
+                && matches!(route.refused, RejectionPolicy::Halt)
+        });
+        if has_halting_route && paused.contains(name) {
+            warnings.push(format!(
+                "a route to sink `{name}` has `refused: halt`, so its events are not parked; they hold back \
+                 the relay's position, and eventually stop other sinks"
+            ));
+        }
+    }
+    if config.source.mode == SourceMode::Table {
+        let warning = "the relay polls, so rows that the application deletes before they are delivered or parked are lost";
+        warnings.push(warning.to_owned());
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_successors_of_a_renamed_sink_are_resumed_separately() {
+        let sink = |name: &str| (name.to_owned(), SinkConfig::Stdout);
+        let pause = Pause::of_sink("billing", &[sink("billing")]).unwrap();
+        let mut pauses = Pauses { revision: 1, pauses: vec![pause] };
+        let sinks = [sink("invoices"), sink("refunds")];
+
+        assert!(remove_pause(&mut pauses, "invoices", &sinks));
+        assert!(!remove_pause(&mut pauses, "invoices", &sinks));
+        assert!(remove_pause(&mut pauses, "refunds", &sinks));
+        assert!(pauses.pauses.is_empty());
+    }
 }

@@ -16,13 +16,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use self::diagnosis::diagnose;
 use self::parked_events::ParkedCheck;
 use super::connection;
-use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
+use crate::config::{Config, PostgresConfig, SinkConfig, SourceConfig, SourceMode};
 use crate::postgres::client::{
     HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState, functions, renew_after,
 };
 use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::preflight::recovery;
 use crate::postgres::replication::slot;
+use crate::postgres::store::pause::StoredPauses;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{AuditStore, current_receipt_horizon};
 use crate::postgres::store::state::Source;
@@ -47,6 +48,8 @@ pub enum WaitOutcome {
         obstacle: String,
         /// The index of the lagging relay among the selected shards.
         shard: usize,
+        /// The names of the sinks that an operator has paused.
+        paused_sinks: Vec<String>,
     },
 }
 
@@ -59,6 +62,11 @@ pub(super) trait DeliveryTarget {
     fn lagging_shard(&self) -> usize {
         0
     }
+
+    /// Returns the names of the sinks that were paused when the last obstacle was found.
+    fn paused_sinks(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// The events that PostgreSQL had committed at the cutoff.
@@ -68,6 +76,8 @@ struct CommittedEvents {
     shards: Vec<(PostgresConfig, CommittedRows)>,
     lagging_shard: usize,
     parked: ParkedCheck,
+    sinks: Vec<(String, SinkConfig)>,
+    paused_sinks: Vec<String>,
     /// The configured database role, which fixes name.
     role: String,
     /// The schedule tables. This is emptied once the events that were due at the cutoff are in their outboxes.
@@ -139,6 +149,7 @@ async fn until_delivered(
     Ok(WaitOutcome::TimedOut {
         obstacle: last_obstacle.unwrap_or_default(),
         shard: target.lagging_shard(),
+        paused_sinks: target.paused_sinks(),
     })
 }
 
@@ -156,6 +167,8 @@ impl CommittedEvents {
             shards: shards.map(|it| (it.source, CommittedRows::new(progress.clone()))).collect(),
             lagging_shard: 0,
             parked: ParkedCheck::new(config),
+            sinks: config.sinks.clone(),
+            paused_sinks: Vec::new(),
             role: settings.user.clone(),
             schedules: ScheduleTable::all(&config.source),
             cutoff_progress: progress,
@@ -201,6 +214,15 @@ impl CommittedEvents {
         self.wal_end = None;
         self.schedules = Vec::new();
         Ok(None)
+    }
+
+    /// Returns the names of the paused sinks, or `None` if they cannot be read.
+    async fn read_paused_sinks(&mut self) -> Option<Vec<String>> {
+        let (source, _) = self.shards.first()?;
+        let set = source.sharding.set_name.as_ref()?;
+        let session = self.session.get().await.ok()?;
+        let pauses = StoredPauses::read(session, set).await.ok()?.pauses;
+        Some(pauses.paused_sinks(&self.sinks).into_iter().map(|paused| paused.sink).collect())
     }
 
     /// Checks the schedule tables and then every shard, and returns the first obstacle.
@@ -257,8 +279,12 @@ impl CommittedEvents {
                 self.cutoff_progress.snapshot.xmax
             };
             let groups = parked::undelivered_before(session, slot, self.cutoff_time, xmax).await?;
-            let parked_obstacle = self.parked.obstacle(source, &view.catalog, &groups)?;
-            obstacle = obstacle.or(parked_obstacle);
+            if !groups.is_empty() {
+                let pauses = StoredPauses::read(session, view.stored.set_name()).await?.pauses;
+                let parked_obstacle =
+                    self.parked.obstacle(source, &view.catalog, &groups, &pauses)?;
+                obstacle = obstacle.or(parked_obstacle);
+            }
 
             // Fail if the audit has found a problem, provided that the current database role may read its findings.
             let connected_role = None;
@@ -279,7 +305,17 @@ impl CommittedEvents {
 impl DeliveryTarget for CommittedEvents {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         // After a failure, close the connection so that the next check reconnects.
-        self.check().await.inspect_err(|_| self.session.close())
+        let obstacle = self.check().await.inspect_err(|_| self.session.close())?;
+        if obstacle.is_some()
+            && let Some(sinks) = self.read_paused_sinks().await
+        {
+            self.paused_sinks = sinks;
+        }
+        Ok(obstacle)
+    }
+
+    fn paused_sinks(&self) -> Vec<String> {
+        self.paused_sinks.clone()
     }
 
     fn lagging_shard(&self) -> usize {

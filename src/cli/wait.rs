@@ -13,7 +13,7 @@ use super::screen::print;
 use super::{ConfigArgs, duration, output_failure, runtime};
 use crate::admin::wait::{WaitOutcome, diagnose, wait};
 use crate::config::Config;
-use crate::primitives::advice::STATUS;
+use crate::primitives::advice::{RESUME, STATUS};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_duration;
 use crate::service::status::{ProblemKind, StatusSnapshot};
@@ -66,12 +66,19 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
     let runtime = runtime()?;
     let limit = arguments.timeout.min(MAX_TIMEOUT);
-    if let WaitOutcome::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
+    if let WaitOutcome::TimedOut { obstacle, shard, paused_sinks } =
+        runtime.block_on(wait(&config, limit))?
+    {
         // `obstacle` describes what is not delivered yet. `shard` is the position of the lagging relay in this list, which has all
         // shards unless `--shard` selects one.
         let shards = config.selected_shards();
         let lagging_shard = shards.get(shard).unwrap_or(&config);
-        let causes = runtime.block_on(find_delay_causes(lagging_shard));
+        let mut causes = Vec::new();
+        for sink in &paused_sinks {
+            let fix = format!("`{}`", RESUME.with_args(["--sink", sink.as_str()]));
+            causes.push(Failure::transient(format!("sink `{sink}` is paused")).fix(fix));
+        }
+        causes.extend(runtime.block_on(find_delay_causes(lagging_shard)));
         // The diagnosis may have left a connection attempt to a broker running. Do not wait for it.
         runtime.shutdown_background();
         return Err(timeout_failure(&config, limit, obstacle, &causes));

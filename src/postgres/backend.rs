@@ -52,6 +52,7 @@ use crate::postgres::source::preview::Preview;
 use crate::postgres::store;
 use crate::postgres::store::budget::{self, StallTimer};
 use crate::postgres::store::deployment::TrialPosition;
+use crate::postgres::store::pause::PauseFollower;
 use crate::postgres::store::state::SessionAction;
 use crate::postgres::store::{
     Decision, RelayView, StateOwner, StateTransaction, StoredState, UnprocessedRows, deployment,
@@ -61,6 +62,7 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
+use crate::relay::pause::PauseChannel;
 use crate::relay::report::journal::Tone;
 use crate::relay::resend::Resender;
 use crate::relay::store::{SessionStart, Store, StoreContent};
@@ -71,6 +73,8 @@ use crate::report::finding::Finding;
 pub struct Postgres {
     pub source: PostgresConfig,
     pub settings: Settings,
+    /// Passes the stored pauses to the relay. The monitor shares it.
+    pub pauses: PauseFollower,
     /// How the previous session failed. If this is `None`, the next stream starts at the slot's position.
     failed_session: Option<FailedSession>,
     /// The last session whose failure was not transient. It is kept until a stream gets past that failure.
@@ -93,6 +97,10 @@ impl Backend for Postgres {
         if self.source.mode == SourceMode::Wal { self.source.slot.clone() } else { None }
     }
 
+    fn pause_channel(&self) -> PauseChannel {
+        self.pauses.channel.clone()
+    }
+
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
         let config = &config.for_postgres(&self.source);
 
@@ -100,7 +108,9 @@ impl Backend for Postgres {
         if config.source.is_preview() {
             return Ok(Vec::new());
         }
-        let report = require_preflight(config, &self.settings).await?;
+        let (report, session) = preflight(config, &self.settings, PreflightPurpose::Start).await?;
+        report.load_pauses_and_verify(session.as_ref(), &self.pauses).await?;
+
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
         let warnings = report
             .warnings()
@@ -114,7 +124,7 @@ impl Backend for Postgres {
         if self.source.is_preview() {
             return Ok(());
         }
-        check_reload(&config.for_postgres(&self.source), &self.settings).await
+        check_reload(&config.for_postgres(&self.source), &self.settings, &self.pauses).await
     }
 
     /// Returns whether the slot retains more WAL, or older WAL, than the WAL budget allows.
@@ -235,6 +245,7 @@ impl Postgres {
         Ok(Self {
             source: config.source.clone(),
             settings: Settings::from_config(config)?,
+            pauses: PauseFollower::new(&config.source),
             failed_session: None,
             setback: None,
             standby: Standby::default(),
@@ -370,7 +381,7 @@ impl Postgres {
         Ok(true)
     }
 
-    /// Loads the parked events, and starts the store and resend workers. `position` is where the source begins. `start` is passed on
+    /// Loads the pauses and the parked events, and starts the store and resend workers. `position` is where the source begins. `start` is passed on
     /// to the core, and has what carries over from earlier sessions, such as the tables whose parked events must not be retried yet.
     ///
     /// Returns a description of what is already parked, the handle of the store worker, and that of the resend worker. Both handles are
@@ -385,6 +396,9 @@ impl Postgres {
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
         // The holder carries this session's epoch, which fences the workers' writes.
         let holder = owner.holder.clone();
+        self.pauses.refresh(session).await?;
+        self.pauses.start_session(holder.clone());
+
         let receipts = self.receipts.writer(&config.source, owner);
         let content = store::worker::read_content(session, &holder, position).await?;
         let content =

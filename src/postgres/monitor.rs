@@ -7,7 +7,7 @@
 //! A *danger* is a harmful condition of the slot or the server, with its fix.
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
-//! relay that stands by, is halted or cannot start.
+//! relay that stands by, is halted or cannot start. Before each sample, it also rereads the pauses of the sinks.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
@@ -56,6 +56,7 @@ use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::{self, StandbySlot};
 use crate::postgres::replication::walsender::matching_standby_name;
 use crate::postgres::store::members::{Members, SetStatus};
+use crate::postgres::store::pause::PauseFollower;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
@@ -97,6 +98,7 @@ struct MonitorTarget {
     config: Config<PostgresConfig>,
     settings: Settings,
     relay: Receiver<RelayStatus>,
+    pauses: PauseFollower,
 }
 
 impl SlotMonitor {
@@ -105,8 +107,9 @@ impl SlotMonitor {
         config: &Config<PostgresConfig>,
         settings: &Settings,
         relay: Receiver<RelayStatus>,
+        pauses: PauseFollower,
     ) -> Self {
-        let (targets, target) = watch::channel(MonitorTarget::of(config, settings, relay));
+        let (targets, target) = watch::channel(MonitorTarget::of(config, settings, relay, pauses));
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &target.borrow()).run(target.clone()));
         Self { reports, targets }
@@ -119,8 +122,9 @@ impl SlotMonitor {
         config: &Config<PostgresConfig>,
         settings: &Settings,
         relay: Receiver<RelayStatus>,
+        pauses: PauseFollower,
     ) {
-        self.targets.send_replace(MonitorTarget::of(config, settings, relay));
+        self.targets.send_replace(MonitorTarget::of(config, settings, relay, pauses));
     }
 }
 
@@ -129,8 +133,9 @@ impl MonitorTarget {
         config: &Config<PostgresConfig>,
         settings: &Settings,
         relay: Receiver<RelayStatus>,
+        pauses: PauseFollower,
     ) -> Self {
-        Self { config: config.clone(), settings: settings.clone(), relay }
+        Self { config: config.clone(), settings: settings.clone(), relay, pauses }
     }
 
     /// Returns whether the samples of the target `before` can be compared with this one's.
@@ -151,6 +156,19 @@ async fn until_state_changes(relay: &mut Receiver<RelayStatus>, state: &str) {
         // The relay is gone, so its state will never change.
         std::future::pending::<()>().await;
     }
+}
+
+/// Waits until the relay has applied a pause or a resume, but at least for `MIN_RESAMPLE_DELAY`. A command is then waiting for
+/// the acknowledgement, which is stored before the next sample.
+async fn until_pauses_applied(drained_revision: &mut Receiver<Option<u64>>) {
+    sleep(MIN_RESAMPLE_DELAY).await;
+    while drained_revision.changed().await.is_ok() {
+        // Revision 0 means that no sink was ever paused.
+        if drained_revision.borrow().is_some_and(|revision| revision > 0) {
+            return;
+        }
+    }
+    std::future::pending::<()>().await;
 }
 
 /// The state of the monitor task.
@@ -255,6 +273,7 @@ impl Monitor {
     ) -> Result<Infallible, Failure> {
         let has_slot = target.config.source.mode == SourceMode::Wal;
         let mut relay = target.relay.clone();
+        let mut drained_revision = target.pauses.channel.drained_revision();
         let mut ticks = interval(target.config.monitor.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The connection's generation changes whenever it reconnects.
@@ -272,6 +291,8 @@ impl Monitor {
                 }
                 ticks.reset();
             }
+
+            target.pauses.synchronize(session).await;
 
             // The state is read first, because it may change while the server answers.
             let state = relay.borrow().state.name();
@@ -291,7 +312,7 @@ impl Monitor {
 
             if !has_slot {
                 // Counting the backlog is expensive, so a renewal alone causes no sample.
-                renew_until_tick(connection, &mut ticks).await?;
+                renew_until_tick(connection, &mut ticks, &mut drained_revision).await?;
                 continue;
             }
             let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
@@ -300,6 +321,7 @@ impl Monitor {
                 _ = ticks.tick() => {}
                 () = sleep(max_delay.unwrap_or_default()), if max_delay.is_some() => ticks.reset(),
                 () = until_state_changes(&mut relay, state) => ticks.reset(),
+                () = until_pauses_applied(&mut drained_revision) => ticks.reset(),
                 () = sleep_until(renew_at) => ticks.reset(),
             }
         }
@@ -532,15 +554,17 @@ fn danger_to_log(
     (is_within_limit || before.is_some()).then_some(danger)
 }
 
-/// Waits for the next tick, and renews the connection whenever that is due.
+/// Waits for the next tick or an applied pause, and renews the connection whenever that is due.
 async fn renew_until_tick(
     connection: &mut RenewedSession,
     ticks: &mut Interval,
+    drained_revision: &mut Receiver<Option<u64>>,
 ) -> Result<(), Failure> {
     loop {
         let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
         tokio::select! {
             _ = ticks.tick() => return Ok(()),
+            () = until_pauses_applied(drained_revision) => return Ok(()),
             () = sleep_until(renew_at) => {}
         }
         // `get` renews a connection that is due.

@@ -41,6 +41,7 @@ use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::store::members::{Member, Members};
+use crate::postgres::store::pause::PauseFollower;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::Source;
 use crate::postgres::store::{Decision, RelayView, StateFormat, lease};
@@ -92,6 +93,19 @@ impl Preflight {
     /// The first error, which keeps `run` from starting.
     pub fn first_error(&self) -> Option<Failure> {
         self.findings.iter().find(|it| it.severity == Level::Error).map(Finding::to_failure)
+    }
+
+    /// Loads the stored pauses on the checks' `session`, so that a paused sink needs no broker to start. Fails with the first error.
+    pub async fn load_pauses_and_verify(
+        &self,
+        session: Option<&SqlSession>,
+        pauses: &PauseFollower,
+    ) -> Result<(), Failure> {
+        let loaded = match session {
+            Some(session) if self.view.is_some() => pauses.refresh(session).await,
+            _ => Ok(()),
+        };
+        self.first_error().map_or(loaded, Err)
     }
 
     /// Whether the relay belongs to a set that `reshard` has not started yet.
@@ -257,10 +271,11 @@ pub async fn preflight(
     Ok((preflight, session))
 }
 
-/// Fails unless a relay with this configuration could start once the running relay has stopped.
+/// Fails unless a relay with this configuration could start once the running relay has stopped. Also loads its `pauses`.
 pub async fn check_reload(
     config: &Config<PostgresConfig>,
     settings: &Settings,
+    pauses: &PauseFollower,
 ) -> Result<(), Failure> {
     let (mut report, session) =
         Box::pin(preflight(config, settings, PreflightPurpose::Start)).await?;
@@ -278,7 +293,7 @@ pub async fn check_reload(
             report.findings.push(finding);
         }
     }
-    report.first_error().map_or(Ok(()), Err)
+    report.load_pauses_and_verify(session.as_ref(), pauses).await
 }
 
 /// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a finding with a

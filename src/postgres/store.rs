@@ -15,6 +15,8 @@
 //! | `parked`, `receipts`, `worker` | Parked events, receipts, and the task that writes both |
 //! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
+//! | `pause` | The paused sinks, and each relay's acknowledgement of them |
+//! | `orphans` | The incomplete keys and pauses of relays that were dropped |
 //! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether all rows committed before a given time are settled |
 //! | `pending` | Counting and discarding the events that wait outside the outbox tables |
 //! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |
@@ -34,6 +36,8 @@ mod process;
 pub mod lease;
 mod mirror;
 pub mod incomplete;
+pub mod pause;
+mod orphans;
 mod write;
 mod own_transactions;
 mod owner;

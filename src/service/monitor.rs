@@ -26,6 +26,7 @@ impl Monitor {
                 &relay.config.for_postgres(&postgres.source),
                 &postgres.settings,
                 relay.status(),
+                postgres.pauses.clone(),
             )),
             #[cfg(feature = "cassandra")]
             AnyBackend::Cassandra(cassandra) => {
@@ -50,6 +51,7 @@ impl Monitor {
                     &relay.config.for_postgres(&postgres.source),
                     &postgres.settings,
                     relay.status(),
+                    postgres.pauses.clone(),
                 );
             }
             #[cfg(feature = "cassandra")]

@@ -6,6 +6,7 @@ use crate::postgres::store::parked::UndeliveredGroup;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
+use crate::relay::pause::Pauses;
 use crate::routing::Router;
 
 pub(super) struct ParkedCheck {
@@ -26,6 +27,7 @@ impl ParkedCheck {
         source: &PostgresConfig,
         catalog: &Catalog,
         groups: &[UndeliveredGroup],
+        pauses: &Pauses,
     ) -> Result<Option<String>, Failure> {
         let Some(first) = groups.first() else { return Ok(None) };
         let count: u64 = groups.iter().map(|group| group.events).sum();
@@ -34,7 +36,14 @@ impl ParkedCheck {
         let parks_during_outage =
             source.mode == SourceMode::Wal && source.wal_budget != WalBudget::Off;
 
+        let was_ever_paused = pauses.revision > 0;
+        let has_pause = !pauses.pauses.is_empty();
+
         for group in groups {
+            // The events that a pause has parked are still being delivered for a while after it has ended.
+            if (group.may_be_paused && was_ever_paused) || (group.is_transient && has_pause) {
+                continue;
+            }
             // A held event keeps its stored failure until it is retried, even if the configuration has been corrected.
             if let Some(shape) = group.held_shape(source, catalog)
                 && shape.bindings.hold.is_none()

@@ -260,31 +260,8 @@ pub async fn apply_edits(
     session.query(ERROR_CONTEXT, sql, &[&set_name, &to_ascii(&json)]).await.map(drop)
 }
 
-/// Returns an SQL condition for the rows of `pgoutbox.relay` that hold a list which no relay uses any more. Relays that
-/// meet the SQL condition `is_leaving` are about to be dropped, and do not count.
-pub(super) fn orphaned_lists_sql(is_leaving: &str) -> String {
-    // A list is in use if a remaining row has the set name with which the list's name begins. A shard stores its set name in the
-    // JSON of the column `resend`. For a relay without shards, the set name is its slot.
-    format!(
-        "CASE WHEN slot LIKE '%/keys/state' THEN NOT EXISTS (
-             SELECT FROM pgoutbox.relay AS member
-             WHERE NOT ({is_leaving}) AND coalesce(to_jsonb(member) #>> '{{resend,shard,set}}', member.slot) || '/keys/state' = relay.slot) END"
-    )
-}
-
-/// Empties the lists that the `drop` of an earlier release has left behind, so that a new relay does not inherit one.
-pub(super) async fn clear_orphans(session: &SqlSession) -> Result<(), Failure> {
-    let is_orphan = orphaned_lists_sql(/* is_leaving */ "false");
-    let select = format!("SELECT slot FROM pgoutbox.relay WHERE {is_orphan}");
-    let clear = "UPDATE pgoutbox.relay SET polled = NULL WHERE slot = $1";
-    for row in session.query(ERROR_CONTEXT, &select, &[]).await? {
-        session.query(ERROR_CONTEXT, clear, &[&row.get::<_, &str>(0)]).await?;
-    }
-    Ok(())
-}
-
 /// Escapes the non-ASCII characters of `json`, so that a database of any encoding can store it.
-fn to_ascii(json: &str) -> String {
+pub(super) fn to_ascii(json: &str) -> String {
     let mut ascii = String::with_capacity(json.len());
     for unit in json.encode_utf16() {
         match u8::try_from(unit).ok().filter(u8::is_ascii) {

@@ -13,7 +13,7 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::StoredState;
-use super::incomplete;
+use super::orphans;
 use super::state::{Membership, Source, TableEntry};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication::{self, Coverage};
@@ -174,15 +174,15 @@ pub async fn plan_removal(
         session.query_one(&format!("counting the rows of `pgoutbox.{table}`"), &sql, &[]).await?;
     let count = |column: usize| row.get::<_, i64>(column).unsigned_abs();
 
-    // `pgoutbox.relay` also has each set's list of incomplete keys, which is deleted with the set's last member.
-    let is_orphaned_list =
-        if table == "relay" { incomplete::orphaned_lists_sql(&is_own) } else { "false".to_owned() };
+    // `pgoutbox.relay` also has each set's incomplete keys and pauses, which are deleted with the set's last member.
+    let is_orphan =
+        if table == "relay" { orphans::is_orphan_sql(&is_own) } else { "false".to_owned() };
     let own_rows = count(0);
     let remaining_rows = count(1);
     Ok((
         own_rows,
         remaining_rows,
-        format!("DELETE FROM pgoutbox.{table} WHERE {is_own} OR {is_orphaned_list}"),
+        format!("DELETE FROM pgoutbox.{table} WHERE {is_own} OR {is_orphan}"),
     ))
 }
 

@@ -19,8 +19,8 @@ use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
 use super::format::NEWEST_FORMAT;
-use super::incomplete;
 use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
+use super::orphans;
 use super::parked::{self, EpochHolder};
 use super::process::ThisProcess;
 use super::state::{Checkpoint, State};
@@ -252,7 +252,8 @@ impl<'a> StateTransaction<'a> {
 
     /// Deletes the relay's rows without committing.
     pub async fn delete(&self) -> Result<(), Failure> {
-        let sql = "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state')";
+        let sql =
+            "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state', $1 || '/owner/state')";
         self.session.query(WRITING, sql, &[&self.slot]).await.map(drop)
     }
 
@@ -309,8 +310,8 @@ pub async fn create_relay(
     position: Lsn,
     is_own_slot: bool,
 ) -> Result<bool, Failure> {
-    // A new relay must not inherit the incomplete keys of a removed one.
-    incomplete::clear_orphans(session).await?;
+    // A new relay must not inherit the incomplete keys or the pauses of a removed one.
+    orphans::clear(session).await?;
     Ok(session
         .query_opt(WRITING, CREATE_RELAY, &[&slot, &position.to_string(), &is_own_slot])
         .await?

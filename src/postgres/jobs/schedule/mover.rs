@@ -78,7 +78,9 @@ async fn run(
         let load = RelayLoad::new(metrics.events_received.get(), &relay.borrow());
         let mut allowance = pace.allowance(load, elapsed);
 
-        if !relay.borrow().can_deliver {
+        // An event that could not be sent stays in its schedule table, where the application can still cancel it.
+        let can_deliver = relay.borrow().can_deliver;
+        if !can_deliver || relay.borrow().is_every_sink_paused() {
             // An unused connection is closed when its renewal is due, so that it cannot delay a server shutdown.
             if session.renew_at().is_some_and(|at| at <= began) {
                 session.close();

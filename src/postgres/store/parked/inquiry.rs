@@ -15,10 +15,12 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::pause::PAUSED_CODE;
 
 const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
-/// Selects the result of [`undelivered_before`], where `$2` is the time, `$3` the transaction ID, and `$4` the code `missing_column`.
+/// Selects the result of [`undelivered_before`], where `$2` is the time, `$3` the transaction ID, `$4` the code `missing_column`,
+/// and `$5` the code `paused`.
 ///
 /// - `class` is the kind of the event's last failure, or NULL if the event only waits behind another.
 /// - The arithmetic tests `xid <= $3 - 1` for transaction IDs that wrap around: the difference modulo 2^32 (`& 4294967295`) is below 2^31.
@@ -30,17 +32,18 @@ WITH undelivered AS (
     SELECT id, reason, commit_lsn, ordinal,
            fate = 'parked' AND coalesce(class, 'transient') = 'transient' AS is_transient,
            fate = 'parked' AND class IS NULL AS is_untried,
+           fate IN ('parked', 'halted') AND (class IS NULL OR code = $5) IS TRUE AS may_be_paused,
            CASE WHEN fate = 'parked' AND code = $4
                 THEN jsonb_build_object('schema', table_schema, 'table', table_name, 'names', column_names, 'types', column_types)
            END AS held_columns
     FROM pgoutbox.parked
     WHERE slot = $1 AND fate <> 'skipped' AND (committed_at <= $2::text::timestamptz OR (($3 - 1 - xid) & 4294967295) < 2147483648)
 ), oldest AS (
-    SELECT DISTINCT ON (is_transient, is_untried, held_columns)
-           *, count(*) OVER (PARTITION BY is_transient, is_untried, held_columns) AS events
-    FROM undelivered ORDER BY is_transient, is_untried, held_columns, commit_lsn, ordinal
+    SELECT DISTINCT ON (is_transient, is_untried, may_be_paused, held_columns)
+           *, count(*) OVER (PARTITION BY is_transient, is_untried, may_be_paused, held_columns) AS events
+    FROM undelivered ORDER BY is_transient, is_untried, may_be_paused, held_columns, commit_lsn, ordinal
 )
-SELECT events, id AS first_id, reason, is_transient, is_untried, held_columns FROM oldest ORDER BY is_transient, commit_lsn, ordinal";
+SELECT events, id AS first_id, reason, is_transient, is_untried, may_be_paused, held_columns FROM oldest ORDER BY is_transient, commit_lsn, ordinal";
 
 /// Stored events that are undelivered for the same kind of reason.
 #[derive(Debug, Deserialize)]
@@ -54,6 +57,8 @@ pub struct UndeliveredGroup {
     pub is_transient: bool,
     /// Whether the events were parked without a failure of their own.
     pub is_untried: bool,
+    /// Whether the events were stored because their sink was paused, or behind other events, for which that may be true.
+    pub may_be_paused: bool,
     /// The events' columns, if they are parked as `missing_column`.
     held_columns: Option<StoredColumns>,
 }
@@ -121,7 +126,7 @@ pub async fn undelivered_before(
         .read(
             ERROR_CONTEXT,
             UNDELIVERED_SQL,
-            &[&slot, &time.to_string(), &xmax.cast_signed(), &MISSING_COLUMN_CODE],
+            &[&slot, &time.to_string(), &xmax.cast_signed(), &MISSING_COLUMN_CODE, &PAUSED_CODE],
         )
         .await?;
     for group in &mut groups {

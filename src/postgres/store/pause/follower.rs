@@ -1,0 +1,144 @@
+//! Passes the stored pauses to a relay, and stores its acknowledgements.
+//!
+//! The backend reads the pauses during its startup checks, and again before each session sends anything. The monitor rereads them
+//! at every interval. Each lends its own connection, so their reads can overlap, and an older one must not undo a newer one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use super::{StoredPauses, WRITING};
+use crate::config::PostgresConfig;
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::literal;
+use crate::postgres::store::parked::EpochHolder;
+use crate::primitives::failure::Failure;
+use crate::relay::pause::{PauseChannel, Pauses};
+
+/// The longest time for which [`PauseFollower::synchronize`] may delay the monitor's sample.
+const SYNCHRONIZE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Keeps one relay's pauses up to date. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct PauseFollower {
+    pub channel: PauseChannel,
+    /// The name under which the pauses are stored. It is `None` for a relay without stored state.
+    set: Option<String>,
+    state: Arc<Mutex<FollowerState>>,
+}
+
+#[derive(Debug, Default)]
+struct FollowerState {
+    finished_reads: u64,
+    /// The claim of this instance's latest session, which fences its acknowledgements.
+    holder: Option<EpochHolder>,
+    /// The statement that stored the last acknowledgement. It is not repeated, so an idle relay writes nothing.
+    last_acknowledgement_sql: String,
+}
+
+impl PauseFollower {
+    pub fn new(source: &PostgresConfig) -> Self {
+        Self { set: source.sharding.set_name.clone(), ..Self::default() }
+    }
+
+    /// Reads the pauses, and passes them to the relay. A failed read changes nothing.
+    pub async fn refresh(&self, session: &SqlSession) -> Result<(), Failure> {
+        let Some(set) = &self.set else { return Ok(()) };
+        let reads_before = self.state.lock().finished_reads;
+        let stored = Box::pin(StoredPauses::read(session, set)).await?;
+        self.apply(stored.pauses, reads_before);
+        Ok(())
+    }
+
+    /// Makes later acknowledgements speak for the session of `holder`.
+    pub fn start_session(&self, holder: EpochHolder) {
+        self.state.lock().holder = Some(holder);
+    }
+
+    /// Rereads the pauses, and stores an acknowledgement if one is due. The next call retries whatever fails.
+    pub async fn synchronize(&self, session: &SqlSession) {
+        // Until the backend has read the pauses, their table may not exist.
+        if self.state.lock().finished_reads == 0 {
+            return;
+        }
+        let steps = async {
+            self.refresh(session).await?;
+            self.acknowledge(session).await
+        };
+        match timeout(SYNCHRONIZE_TIMEOUT, Box::pin(steps)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(failure)) => debug!(%failure, "cannot check for paused sinks"),
+            Err(_) => debug!("the check for paused sinks timed out"),
+        }
+    }
+
+    /// Applies the result of a read that began when `reads_before` reads had finished.
+    fn apply(&self, pauses: Pauses, reads_before: u64) {
+        let mut state = self.state.lock();
+        let has_overlapped = state.finished_reads != reads_before;
+        state.finished_reads += 1;
+
+        let current = self.channel.current();
+        if has_overlapped && pauses.revision <= current.revision {
+            return;
+        }
+        if pauses.revision < current.revision && pauses.pauses != current.pauses {
+            warn!(
+                fix = "repeat the latest `pgoutbox pause` or `pgoutbox resume` if it still applies",
+                "the database has lost a pause or a resume, for example in a failover"
+            );
+        }
+        self.channel.set(pauses);
+    }
+
+    async fn acknowledge(&self, session: &SqlSession) -> Result<(), Failure> {
+        let Some(sql) = self.due_acknowledgement_sql() else { return Ok(()) };
+        session.batch(WRITING, &sql).await?;
+        self.state.lock().last_acknowledgement_sql = sql;
+        Ok(())
+    }
+
+    /// Returns the statement that stores a new acknowledgement, unless the session is fenced by then.
+    fn due_acknowledgement_sql(&self) -> Option<String> {
+        let state = self.state.lock();
+        let holder = state.holder.as_ref()?;
+        let drained_revision = *self.channel.drained_revision().borrow();
+        // Revision 0 means that no sink was ever paused.
+        let revision = drained_revision.filter(|revision| *revision > 0)?;
+
+        let name = literal(&format!("{}/owner/state", holder.slot));
+        let content = literal(&json!({"epoch": holder.epoch, "revision": revision}).to_string());
+        let is_owner = holder.lock_epoch_sql();
+        let sql = format!(
+            "SET LOCAL synchronous_commit = local;
+             INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home, polled)
+             SELECT {name}, '', 0, '0/0'::pg_lsn, NULL::oid, {content} WHERE {is_owner}
+             ON CONFLICT (slot) DO UPDATE SET polled = excluded.polled, updated_at = now()"
+        );
+        (sql != state.last_acknowledgement_sql).then_some(sql)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lower_revision_applies_only_if_its_read_began_after_the_last_one_ended() {
+        let follower = PauseFollower::default();
+        let revision_after = |revision, reads_before| {
+            follower.apply(Pauses { revision, ..Pauses::default() }, reads_before);
+            follower.channel.current().revision
+        };
+        // These three reads overlap.
+        assert_eq!(revision_after(2, 0), 2);
+        assert_eq!(revision_after(1, 0), 2);
+        assert_eq!(revision_after(3, 0), 3);
+        // A later read finds that a failover has lost the row.
+        assert_eq!(revision_after(0, 3), 0);
+    }
+}
