@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::journal::{ActivityEntry, Journal, PathTraffic, SampledOutcome, Tone, Traffic};
-use crate::outbox::qualified_name;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::LatencyHistogram;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::parked::qualified_name;
 use crate::routing::{Destination, RoutedEvent};
 
 /// The most destinations that have a row of their own. The others count only in the sink's total.

@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 use crate::config::{Condition, Config, MatchConfig, RouteConfig, TargetConfig};
-use crate::outbox::qualified_name;
+use crate::relay::parked::qualified_name;
 use crate::service::status::SourceIdentity;
 
-/// How many of a condition's values are named. Further ones are only counted.
+/// How many of a condition's values can be named. A longer list is only counted.
 const MAX_LISTED_VALUES: usize = 3;
 
 #[derive(Serialize)]
