@@ -107,6 +107,8 @@ struct ParkedCause {
     destination: String,
     /// The error code of the rejection.
     code: String,
+    /// Whether the destination accepts events again, so that `reason` describes the past.
+    catching_up: bool,
 }
 
 /// Returns the response for a file of the web UI, or `None` if no file has this path.
@@ -197,6 +199,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         events: obstacle.events,
         destination: obstacle.destination.clone(),
         code: obstacle.code.clone(),
+        catching_up: obstacle.catching_up,
     };
     let link_runbook = |problem: Problem| {
         let runbook_url = runbooks::url_for(&problem, &status.config.alerts.rules);
