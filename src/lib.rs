@@ -111,6 +111,7 @@ pub mod internals {
         pub use crate::relay::core::{
             Core, DeliveryQueue, Dispatch, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL,
         };
+        pub use crate::relay::pause::PausedSink;
         pub use crate::relay::receipt::{FinalOutcome, ReceiptBatch, ReceiptKey};
         pub use crate::relay::report::journal::Journal;
         pub use crate::relay::report::state::BudgetState;
