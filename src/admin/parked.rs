@@ -1,5 +1,7 @@
 //! Reads parked events from either backend, for `pgoutbox parked` and the HTTP endpoint. Only the running relay changes them.
 
+mod listing;
+
 use super::connection;
 use crate::config::{Config, PostgresConfig, SourceConfig};
 use crate::outbox::Place;

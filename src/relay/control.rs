@@ -8,15 +8,18 @@
 //!
 //! In the fixes of errors, `STATUS` and `PARKED_LIST` display as the commands `pgoutbox status` and `pgoutbox parked list`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::parked::ParkedFilter;
+use crate::outbox::Place;
 use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
 
 /// Limits the time from sending a request to its answer. It is shorter than the time after which the HTTP endpoint closes a
 /// connection, so that the operator still receives the timeout as an error message.
@@ -24,6 +27,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The capacity of the request channel. While it is full, further senders wait.
 const MAX_QUEUED_REQUESTS: usize = 4;
+
+/// How long to wait for [`RetryTimes`]. A session answers at its next timer tick, and a standby never does.
+const RETRY_QUERY_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// When the waiting events at these places are expected to be retried.
+pub type RetryTimes = BTreeMap<Place, Timestamp>;
 
 /// What an operator asks of the relay.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -126,11 +135,24 @@ pub struct PendingRequest {
 
 /// Sends requests to one relay. It is cheap to clone.
 #[derive(Clone, Debug)]
-pub struct RequestSender(mpsc::Sender<QueuedRequest>);
+pub struct RequestSender {
+    requests: mpsc::Sender<QueuedRequest>,
+    retry_queries: mpsc::Sender<RetryQuery>,
+}
 
 /// The end of the channel from which the relay accepts requests.
 #[derive(Debug)]
-pub struct RequestReceiver(mpsc::Receiver<QueuedRequest>);
+pub struct RequestReceiver {
+    requests: mpsc::Receiver<QueuedRequest>,
+    retry_queries: mpsc::Receiver<RetryQuery>,
+}
+
+/// Asks when the events at `places` are retried. It changes nothing, so it does not wait for a request in progress.
+#[derive(Debug)]
+struct RetryQuery {
+    places: Vec<Place>,
+    answer: oneshot::Sender<RetryTimes>,
+}
 
 /// A request in the channel, which the relay has not accepted yet.
 #[derive(Debug)]
@@ -143,7 +165,23 @@ struct QueuedRequest {
 impl RequestSender {
     pub fn new() -> (Self, RequestReceiver) {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        (Self(sender), RequestReceiver(receiver))
+        let (query_sender, query_receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        (
+            Self { requests: sender, retry_queries: query_sender },
+            RequestReceiver { requests: receiver, retry_queries: query_receiver },
+        )
+    }
+
+    /// Asks when the events at `places` are retried. The result is empty if the relay does not answer in time.
+    pub async fn retry_times(&self, mut places: Vec<Place>) -> RetryTimes {
+        places.sort_unstable();
+        let (answer, answer_receiver) = oneshot::channel();
+        if places.is_empty() || self.retry_queries.try_send(RetryQuery { places, answer }).is_err()
+        {
+            return RetryTimes::new();
+        }
+        let answer = timeout(RETRY_QUERY_TIMEOUT, answer_receiver).await;
+        answer.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     /// Sends `request` to the relay, and waits for the answer.
@@ -160,7 +198,7 @@ impl RequestSender {
         let queued = QueuedRequest { pending: PendingRequest { request, answer }, accepted };
 
         let acceptance = timeout_at(deadline, async {
-            self.0.send(queued).await.ok()?;
+            self.requests.send(queued).await.ok()?;
             (&mut accepted_receiver).await.ok()
         });
         let was_accepted = matches!(acceptance.await, Ok(Some(())));
@@ -187,11 +225,22 @@ impl RequestSender {
 }
 
 impl RequestReceiver {
+    /// Answers the calls of [`RequestSender::retry_times`] that are waiting now. `look_up` receives sorted places.
+    pub fn answer_retry_queries(&mut self, look_up: impl Fn(&[Place]) -> RetryTimes) {
+        for _ in 0..self.retry_queries.len() {
+            if let Ok(query) = self.retry_queries.try_recv()
+                && !query.answer.is_closed()
+            {
+                drop(query.answer.send(look_up(&query.places)));
+            }
+        }
+    }
+
     /// Accepts the next request whose sender is still waiting. Returns `None` once every [`RequestSender`] is dropped. This
     /// method is cancel-safe.
     pub async fn recv(&mut self) -> Option<PendingRequest> {
         loop {
-            let QueuedRequest { pending, accepted } = self.0.recv().await?;
+            let QueuedRequest { pending, accepted } = self.requests.recv().await?;
             // If the sender has stopped waiting, the operator no longer expects the request to run, so it is discarded.
             if accepted.send(()).is_ok() {
                 return Some(pending);

@@ -87,3 +87,33 @@ pub struct ParkedColumn {
     /// The original length of the value, if it was too large to be kept.
     pub omitted_bytes: Option<u64>,
 }
+
+/// Selects the events of a listing. An event must meet every condition that is set.
+#[derive(Debug)]
+pub struct EventSelection {
+    /// The hash of a [`ListedQueue`].
+    pub queue: Option<i64>,
+    /// An aggregate ID, or the parts of an ordering key joined with `/`.
+    pub key: Option<String>,
+    /// The place of the previous page's last event.
+    pub after: Option<Place>,
+}
+
+/// One event in a listing of the HTTP endpoint.
+#[derive(Debug, Deserialize)]
+pub struct ListedEvent {
+    #[serde(flatten)]
+    pub summary: ParkedEventSummary,
+    /// This is `None` if the event has none, or if the backend stores only the ordering key.
+    pub aggregate_id: Option<String>,
+}
+
+/// The waiting events of one sink, table and ordering key.
+#[derive(Debug, Deserialize)]
+pub struct ListedQueue {
+    /// Identifies the queue, and orders the pages of a listing.
+    pub hash: i64,
+    pub events: u64,
+    /// The oldest event, which the others wait for.
+    pub first: ListedEvent,
+}

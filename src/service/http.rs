@@ -10,6 +10,9 @@
 //! | `/alerts` | The alert rules with their states, as JSON |
 //! | `/parked` | A POST acts on parked events: see [`operator`] |
 //! | `/parked/event` | One parked event, as JSON: see [`parked_event`] |
+//! | `/parked/keys`, `/parked/events` | Pages of parked events, as JSON: see [`parked_list`] |
+//! | `/pause`, `/resume` | A POST pauses or resumes sinks: see [`pause`] |
+//! | `/resend`, `/resend/cancel` | A POST plans, starts or cancels a resend, and a GET shows its progress: see [`resend`] |
 //! | `/trace` | What happened to an event, as JSON: see [`trace`] |
 //! | `/reload` | A POST reloads the configuration, and a GET reports the outcome: see [`reload`] |
 //! | `/` | The web UI, which polls `/page.json` for its data: see [`page`] |
@@ -25,6 +28,11 @@ mod topology;
 mod page;
 mod parked_event;
 mod trace;
+mod command;
+mod parked_list;
+mod pause;
+mod resend;
+mod console;
 mod reload;
 
 use std::convert::Infallible;
@@ -97,8 +105,11 @@ struct EndpointState {
     samples: Mutex<StatusSamples>,
     /// Runs `pgoutbox check` for the web UI, and keeps its findings.
     checks: CheckRunner,
-    /// Makes `/trace` and `/parked/event` run one at a time, because each request opens a database connection.
+    /// Makes lookups such as `/trace` run one at a time, because each request opens a database connection.
     lookup_lock: tokio::sync::Mutex<()>,
+    /// When a listing last asked the relay to store its halted events, if one has.
+    parked_refreshed_at: Mutex<Option<tokio::time::Instant>>,
+    resend_request: resend::LatestResendRequest,
 }
 
 /// The last two statuses that [`sampler`] has recorded, once a second. Each is `None` until it has been recorded.
@@ -148,6 +159,8 @@ impl HttpServer {
             samples: Mutex::default(),
             checks: CheckRunner::default(),
             lookup_lock: tokio::sync::Mutex::default(),
+            parked_refreshed_at: Mutex::default(),
+            resend_request: Arc::default(),
         });
         let task = tokio::spawn(async move {
             tokio::join!(
@@ -238,6 +251,8 @@ async fn respond(
     } else if path == reload::PATH {
         let (head, _body) = request.into_parts();
         reload::respond(&head, addresses, endpoint)
+    } else if let Some(allowed) = console::allowed_methods(path) {
+        Box::pin(console::respond(request, allowed, addresses, endpoint)).await
     } else if is_get && path == trace::PATH {
         let (head, _body) = request.into_parts();
         trace::respond(&head, endpoint).await

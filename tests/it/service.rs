@@ -9,3 +9,4 @@ pub(crate) mod page;
 mod proxies;
 mod incidents;
 mod tls;
+mod endpoints;

@@ -1,5 +1,10 @@
 //! Reads one shard's parked events from Cassandra, for `pgoutbox parked` and `pgoutbox wait`. It changes nothing.
 
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+
 use crate::cassandra::preflight::GroupConnection;
 use crate::cassandra::store::parked::{ParkedIndex, ParkedRecord};
 use crate::cassandra::store::table::StatePartition;
@@ -7,7 +12,9 @@ use crate::config::CassandraConfig;
 use crate::outbox::{OutboxEvent, Place, Value, pairs, types};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::parked::{ParkedFilter, ParkedState};
-use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
+use crate::report::parked::{
+    EventSelection, ListedEvent, ListedQueue, ParkedColumn, ParkedEventSummary, ParkedRow,
+};
 
 /// The metadata of one shard's parked events. Their column values are loaded on demand.
 pub struct ParkedEvents {
@@ -28,6 +35,31 @@ impl ParkedEvents {
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
         ParkedIndex::read(shard, &cassandra.event_table).await.map(|index| Self { index })
+    }
+
+    /// Lists all queues that have waiting events, and whose hashes exceed `after`.
+    pub fn list_queues(&self, after: Option<i64>) -> Vec<ListedQueue> {
+        let everything = ParkedFilter { all: true, ..ParkedFilter::default() };
+        let waiting = [ParkedState::Parked, ParkedState::Halted];
+        let mut queues = BTreeMap::new();
+        for summary in self.find(&everything, &waiting, /* after */ None, usize::MAX) {
+            let hash = queue_hash(&summary);
+            if after.is_none_or(|after| hash > after) {
+                let first = ListedEvent { summary, aggregate_id: None };
+                queues.entry(hash).or_insert(ListedQueue { hash, events: 0, first }).events += 1;
+            }
+        }
+        queues.into_values().collect()
+    }
+
+    /// Lists all selected events that were not skipped.
+    pub fn list_events(&self, selection: &EventSelection) -> Vec<ListedEvent> {
+        let key = selection.key.clone();
+        let filter = ParkedFilter { all: key.is_none(), key, ..ParkedFilter::default() };
+        let states = [ParkedState::Parked, ParkedState::Halted, ParkedState::Dead];
+        let mut found = self.find(&filter, &states, selection.after, usize::MAX);
+        found.retain(|summary| selection.queue.is_none_or(|hash| hash == queue_hash(summary)));
+        found.into_iter().map(|summary| ListedEvent { summary, aggregate_id: None }).collect()
     }
 
     /// Lists up to `limit` events that match `filter` and are in one of `states`. If `after` is given, the list starts
@@ -95,6 +127,12 @@ impl ParkedEvents {
             is_poison: rejection.is_some_and(|it| it.failure.class() == FailureClass::Poison),
         }
     }
+}
+
+/// Identifies the queue of the event's sink and ordering key. An event without a key has a queue of its own.
+fn queue_hash(event: &ParkedEventSummary) -> i64 {
+    let own_place = event.key.is_none().then(|| event.place());
+    FixedState::default().hash_one((&event.sink, &event.key, own_place)).cast_signed()
 }
 
 /// Returns the event's columns for display. Values that are not UTF-8 are shown as CQL blob literals.

@@ -23,6 +23,7 @@
 //! | `keys` | Computes the digests of ID and creation time by which receipts identify the stored events |
 //! | `inquiry` | Tells `pgoutbox trace` which event blocks another, and `pgoutbox wait` which earlier events are undelivered |
 //! | `operator` | Runs the queries of `pgoutbox parked`. `check_unambiguous` rejects an ID that selects events of several tables |
+//! | `listing` | Reads pages of keys and events for the HTTP endpoint |
 
 mod text;
 mod stored;
@@ -38,11 +39,13 @@ mod copies;
 mod keys;
 mod inquiry;
 mod operator;
+mod listing;
 
 pub use copy_filter::CopyFilter;
 pub use holder::{EPOCH_LOST, EpochHolder};
 pub use inquiry::{UndeliveredGroup, blocking_event, undelivered_before};
 pub use keys::{StoredIdentity, stored_identities};
+pub use listing::{list_events, list_queues};
 pub use operator::{check_unambiguous, find, requeue, show, skip};
 pub use outbox_row::{are_stored, parked_ids_sql, referenced_ids_sql};
 pub use read::{load, queues, settled_events, settled_since, totals};

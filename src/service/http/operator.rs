@@ -19,6 +19,7 @@ use hyper::header::{
 };
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode};
+use serde::de::DeserializeOwned;
 
 use super::{EndpointState, JSON, response};
 use crate::config::Secret;
@@ -166,7 +167,7 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     origin_host != host_header(headers)
 }
 
-async fn read_request(body: Incoming) -> Result<ParkedRequest, RequestError> {
+pub(super) async fn read_request<T: DeserializeOwned>(body: Incoming) -> Result<T, RequestError> {
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
             let failure = format!("the request body exceeds {MAX_BODY_BYTES} bytes");
@@ -195,7 +196,7 @@ fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedReques
 }
 
 /// Returns the failure with which a standby refuses a request. `holder` describes the active instance.
-fn standby_failure(holder: &str) -> Failure {
+pub(super) fn standby_failure(holder: &str) -> Failure {
     Failure::transient(format!("this relay is in standby: the source is held by {holder}"))
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }

@@ -25,10 +25,10 @@ use crate::primitives::shell;
 use crate::relay::parked::{EventName, ParkedFilter, ParkedState};
 use crate::report::parked::{ParkedColumn, ParkedEventSummary, ParkedRow};
 
-const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
+pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 
 /// The select list for a [`ParkedEventSummary`]. Texts stay escaped, so that an operator can type them into a filter.
-const SUMMARY_COLUMNS: &str = "\
+pub(super) const SUMMARY_COLUMNS: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
 last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes,
@@ -95,7 +95,7 @@ impl FilterParameters {
     }
 }
 
-async fn read_encoding(session: &SqlSession) -> Result<TextEncoding, Failure> {
+pub(super) async fn read_encoding(session: &SqlSession) -> Result<TextEncoding, Failure> {
     let encoding =
         session.query_one(ERROR_CONTEXT, "SELECT current_setting('server_encoding')", &[]).await?;
     Ok(TextEncoding::from_server_encoding(encoding.get(0)))

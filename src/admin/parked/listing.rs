@@ -1,0 +1,72 @@
+//! Pages through the parked keys and events of either backend, for the HTTP endpoint.
+//!
+//! A page continues after a cursor instead of an offset, so deliveries between two requests make it neither omit nor repeat an
+//! entry. A *queue* is the waiting events of one sink, table and ordering key.
+
+use super::ParkedTable;
+use crate::outbox::Place;
+use crate::postgres::store::parked;
+use crate::primitives::failure::Failure;
+use crate::report::parked::{EventSelection, ListedEvent, ListedQueue};
+
+pub struct ListingPage<T, C> {
+    pub entries: Vec<T>,
+    /// The cursor after which the next page begins, or `None` if this is the last page.
+    pub next: Option<C>,
+}
+
+impl ParkedTable {
+    /// Returns a page of the queues whose hashes exceed `after`.
+    pub async fn list_queues(
+        &self,
+        after: Option<i64>,
+        limit: usize,
+    ) -> Result<ListingPage<ListedQueue, i64>, Failure> {
+        let mut found = Vec::new();
+        match self {
+            Self::Postgres { session, slots } => {
+                for slot in slots {
+                    found.extend(parked::list_queues(session, slot, after, limit + 1).await?);
+                }
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(events) => found.extend(events.list_queues(after)),
+        }
+        Ok(first_page(found, limit, |queue| queue.hash))
+    }
+
+    /// Returns a page of the selected events that were not skipped, oldest first.
+    pub async fn list_events(
+        &self,
+        selection: &EventSelection,
+        limit: usize,
+    ) -> Result<ListingPage<ListedEvent, Place>, Failure> {
+        let mut found = Vec::new();
+        match self {
+            Self::Postgres { session, slots } => {
+                for slot in slots {
+                    found.extend(parked::list_events(session, slot, selection, limit + 1).await?);
+                }
+            }
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(events) => found.extend(events.list_events(selection)),
+        }
+        Ok(first_page(found, limit, |event| event.summary.place()))
+    }
+}
+
+/// Keeps the `limit` entries with the lowest cursors, and any that share the last one's cursor, which the next page would miss.
+/// If a next page exists, `entries` must have more than `limit`.
+fn first_page<T, C: Ord + Copy>(
+    mut entries: Vec<T>,
+    limit: usize,
+    cursor_of: fn(&T) -> C,
+) -> ListingPage<T, C> {
+    entries.sort_by_key(cursor_of);
+    let has_more = entries.len() > limit;
+    let next = if has_more { entries.get(limit.saturating_sub(1)).map(cursor_of) } else { None };
+    if let Some(last) = next {
+        entries.retain(|entry| cursor_of(entry) <= last);
+    }
+    ListingPage { entries, next }
+}

@@ -1,0 +1,87 @@
+//! Reads pages of parked keys and events for the HTTP endpoint, which must answer quickly even if the table is full.
+//!
+//! The table is nearly empty until an outage fills it, so its statistics mislead the planner. Each query therefore asks for
+//! the order of one index, and disables sorting. The index `parked_unit` is ordered by queue (`unit_hash`) and then by place
+//! (`commit_lsn`, `ordinal`), and the primary key by place alone. A *queue* is the events of one sink, table and ordering key.
+
+use std::time::Duration;
+
+use super::operator::{ERROR_CONTEXT, SUMMARY_COLUMNS, read_encoding};
+use crate::outbox::Place;
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
+use crate::postgres::replication::quote::{literal, text_array};
+use crate::primitives::failure::Failure;
+use crate::report::parked::{EventSelection, ListedEvent, ListedQueue};
+
+const IN_INDEX_ORDER: Limits = Limits::INHERITED
+    .with(QuerySetting::NoSeqScan)
+    .with(QuerySetting::NoBitmapScan)
+    .with(QuerySetting::NoSort)
+    .with(QuerySetting::NoParallelWorkers)
+    .with_statement(Duration::from_secs(8));
+
+/// Returns up to `limit` queues that have waiting events, ordered by their hashes, which must exceed `after`.
+pub async fn list_queues(
+    session: &SqlSession,
+    slot: &str,
+    after: Option<i64>,
+    limit: usize,
+) -> Result<Vec<ListedQueue>, Failure> {
+    let is_waiting = format!("slot = {} AND fate IN ('parked', 'halted')", literal(slot));
+    let is_on_page = after.map_or("true".to_owned(), |hash| format!("unit_hash > '{hash}'"));
+    let is_in_queue = is_in_queue_sql("queue.hash");
+    let sql = format!(
+        "SELECT queue.hash, queue.events, to_json(head) AS first
+         FROM (SELECT unit_hash AS hash, count(*) AS events FROM pgoutbox.parked
+               WHERE {is_waiting} AND {is_on_page}
+               GROUP BY unit_hash ORDER BY unit_hash LIMIT {limit}) AS queue
+         CROSS JOIN LATERAL (
+             SELECT {SUMMARY_COLUMNS}, aggregate_id FROM pgoutbox.parked
+             WHERE {is_waiting} AND {is_in_queue}
+             ORDER BY unit_hash, commit_lsn, ordinal LIMIT 1) AS head
+         ORDER BY queue.hash"
+    );
+    session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
+}
+
+/// Returns the first `limit` selected events, oldest first, and any further ones at the place of the last. Skipped events
+/// are left out.
+pub async fn list_events(
+    session: &SqlSession,
+    slot: &str,
+    selection: &EventSelection,
+    limit: usize,
+) -> Result<Vec<ListedEvent>, Failure> {
+    let mut conditions = vec![format!("slot = {} AND fate <> 'skipped'", literal(slot))];
+    let mut order = "commit_lsn, ordinal";
+    if let Some(hash) = selection.queue {
+        conditions.push(is_in_queue_sql(&format!("'{hash}'")));
+        order = "unit_hash, commit_lsn, ordinal";
+    }
+    if let Some(Place { commit_lsn, ordinal }) = selection.after {
+        conditions.push(format!("(commit_lsn, ordinal) > ('{commit_lsn}'::pg_lsn, {ordinal})"));
+    }
+    if let Some(key) = &selection.key {
+        // The operator may give the key as the application wrote it, or with the escapes that a listing shows.
+        let encoding = read_encoding(session).await?;
+        let escaped = encoding.escape(key.as_bytes());
+        let spellings =
+            text_array(encoding.verbatim(key.as_bytes()).into_iter().chain([&*escaped]));
+        conditions.push(format!(
+            "(aggregate_id = ANY ({spellings}) OR array_to_string(key, '/', '') = ANY ({spellings}))"
+        ));
+    }
+
+    let conditions = conditions.join(" AND ");
+    let sql = format!(
+        "SELECT {SUMMARY_COLUMNS}, aggregate_id FROM pgoutbox.parked
+         WHERE {conditions} ORDER BY {order} FETCH FIRST {limit} ROWS WITH TIES"
+    );
+    session.fetch(ERROR_CONTEXT, IN_INDEX_ORDER, &sql).await
+}
+
+/// Returns the condition that `unit_hash` equals the SQL expression `hash`. With `=`, the planner would drop that column from
+/// the `ORDER BY`, and could then scan the events of all queues in the primary key.
+fn is_in_queue_sql(hash: &str) -> String {
+    format!("unit_hash >= {hash} AND unit_hash <= {hash}")
+}

@@ -1,0 +1,77 @@
+//! Handles `POST /pause` and `POST /resume`. Both only store the change, so a standby or any shard can serve them. The status
+//! shows when the change has taken effect.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::command::run_command;
+use super::trace::LOOKUP_TIMEOUT;
+use crate::admin::pause::{self, PauseChange, PauseRequest};
+use crate::config::Config;
+use crate::primitives::failure::Failure;
+use crate::primitives::unit::parse_duration;
+
+/// Unknown fields are refused, because a misspelled `sink` would select every sink.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PauseBody {
+    sink: Option<String>,
+    reason: Option<String>,
+    #[serde(rename = "for")]
+    duration: Option<String>,
+    /// The operator's name, which defaults to the client's address.
+    by: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ResumeBody {
+    sink: Option<String>,
+}
+
+pub(super) async fn pause(
+    body: PauseBody,
+    peer: IpAddr,
+    config: Arc<Config>,
+) -> Result<Value, Failure> {
+    let operator = body.by.filter(|name| !name.trim().is_empty());
+    let request = PauseRequest {
+        sink: body.sink,
+        reason: body.reason.filter(|reason| !reason.trim().is_empty()),
+        operator: operator.unwrap_or_else(|| peer.to_canonical().to_string()),
+        duration: body.duration.as_deref().map(parse_pause_duration).transpose()?,
+    };
+    let command = move || async move { pause::pause(&for_all_shards(&config), &request).await };
+    Ok(describe(&run_command(LOOKUP_TIMEOUT, command).await?))
+}
+
+pub(super) async fn resume(body: ResumeBody, config: Arc<Config>) -> Result<Value, Failure> {
+    let command =
+        move || async move { pause::resume(&for_all_shards(&config), body.sink.as_deref()).await };
+    Ok(describe(&run_command(LOOKUP_TIMEOUT, command).await?))
+}
+
+/// Removes the `--shard` with which this process was started, because a pause applies to the whole set.
+fn for_all_shards(config: &Config) -> Config {
+    Config { shard_flag: None, ..config.clone() }
+}
+
+fn parse_pause_duration(text: &str) -> Result<Duration, Failure> {
+    parse_duration(text).ok_or_else(|| {
+        Failure::configuration(format!("`{text}` is not a duration"))
+            .fix("give a number with a unit, such as `30m` or `2h`")
+    })
+}
+
+fn describe(change: &PauseChange) -> Value {
+    json!({
+        "revision": change.revision,
+        "sinks": change.sinks,
+        "until": change.until,
+        "warnings": change.warnings,
+    })
+}

@@ -1,0 +1,344 @@
+//! Handles `POST /resend`, `POST /resend/cancel` and `GET /resend` with the code of `pgoutbox resend`.
+//!
+//! Counting the events can outlast an HTTP connection, so a request runs in the background, and the client polls for its
+//! outcome. A relay reads a stored resend only when it is woken, and the endpoint can wake only its own. A standby therefore
+//! starts no resend, and with PostgreSQL a shard resends only its own keys.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::EndpointState;
+use super::command::{for_own_shard, run_command};
+use super::operator::standby_failure;
+use super::trace::LOOKUP_TIMEOUT;
+#[cfg(feature = "cassandra")]
+use crate::admin::cassandra::GroupResends;
+use crate::admin::resend::{NO_RESEND, ResendJobs, ResendOptions, ResendPlan, ResendStore};
+use crate::config::{Config, SourceConfig};
+use crate::primitives::advice::RESEND;
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::relay::control::{ParkedError, ParkedRequest};
+use crate::relay::report::state::State;
+use crate::report::resend::ResendStatus;
+use crate::service::status::Status;
+
+/// The time limit of counting, so that a request that hangs cannot block later ones.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const WAKE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_LISTED_DESTINATIONS: usize = 50;
+
+/// The options of `pgoutbox resend`, without the redirects, with which a client could divert payloads.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct ResendBody {
+    ids: Vec<String>,
+    key: Option<String>,
+    table: Option<String>,
+    event_type: Option<String>,
+    aggregate_type: Option<String>,
+    since: Option<String>,
+    until: Option<String>,
+    all: bool,
+    only: bool,
+    rate: Option<NonZeroU32>,
+    dry_run: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct CancelBody {
+    force: bool,
+}
+
+/// The latest `POST /resend` that this endpoint has accepted, if any.
+pub(super) type LatestResendRequest = Arc<Mutex<Option<ResendRequestReport>>>;
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct ResendRequestReport {
+    /// Requests are numbered from 1, so that a client can recognize its own.
+    number: u64,
+    state: ResendRequestState,
+    plan: Option<Value>,
+    error: Option<ParkedError>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum ResendRequestState {
+    Counting,
+    /// A dry run has finished.
+    Planned,
+    /// The resend is stored, and the relay carries it out.
+    Started,
+    Failed,
+}
+
+/// What a request does with the backend's stored resends.
+enum ResendAction {
+    Plan { options: Box<ResendOptions>, is_dry_run: bool },
+    Cancel { force: bool },
+    ReadProgress,
+}
+
+impl ResendBody {
+    /// Requires either a filter or `all`, as the command does. A table alone selects nothing.
+    fn into_options(self) -> Result<ResendOptions, Failure> {
+        let filters = [&self.key, &self.event_type, &self.aggregate_type, &self.since, &self.until];
+        let has_filter = !self.ids.is_empty() || filters.into_iter().any(Option::is_some);
+        if has_filter == self.all {
+            return Err(invalid_selection());
+        }
+        Ok(ResendOptions {
+            ids: self.ids,
+            key: self.key,
+            table: self.table,
+            event_type: self.event_type,
+            aggregate_type: self.aggregate_type,
+            since: self.since,
+            until: self.until,
+            all: self.all,
+            only: self.only,
+            rate: self.rate.map(NonZeroU32::get),
+            ..ResendOptions::default()
+        })
+    }
+}
+
+/// Begins to count the selected events, and returns the request's number. Unless it is a dry run, the resend then starts.
+pub(super) fn start(body: ResendBody, endpoint: &EndpointState) -> Result<Value, Failure> {
+    let is_dry_run = body.dry_run;
+    let action = ResendAction::Plan { options: Box::new(body.into_options()?), is_dry_run };
+    let status = endpoint.status.borrow().clone();
+    if !is_dry_run && let State::Standby { holder } = status.relay().state {
+        return Err(standby_failure(&holder));
+    }
+
+    let mut report = register_request(&endpoint.resend_request)?;
+    let answer = json!({"number": report.number});
+    let latest = Arc::clone(&endpoint.resend_request);
+    let current_status = endpoint.status.clone();
+    let config = status.config;
+    tokio::spawn(async move {
+        match run(action, config, COUNT_TIMEOUT).await {
+            Ok(plan) => {
+                report.state = if is_dry_run {
+                    ResendRequestState::Planned
+                } else {
+                    ResendRequestState::Started
+                };
+                report.plan = Some(plan);
+            }
+            Err(failure) => {
+                report.state = ResendRequestState::Failed;
+                report.error = Some(ParkedError::from_failure(&failure));
+            }
+        }
+        *latest.lock() = Some(report);
+        // Even a request that has failed may have committed its resend.
+        if !is_dry_run {
+            wake_relay(current_status).await;
+        }
+    });
+    Ok(answer)
+}
+
+pub(super) async fn cancel(body: CancelBody, endpoint: &EndpointState) -> Result<Value, Failure> {
+    let config = Arc::clone(&endpoint.status.borrow().config);
+    let was_counting = endpoint.resend_request.lock().as_ref().is_some_and(is_counting);
+    match run(ResendAction::Cancel { force: body.force }, config, LOOKUP_TIMEOUT).await {
+        Ok(answer) => {
+            tokio::spawn(wake_relay(endpoint.status.clone()));
+            Ok(answer)
+        }
+        // The operator must not conclude that nothing will be sent.
+        Err(failure) if was_counting && failure.error_code() == Some(NO_RESEND) => {
+            Err(still_counting())
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Returns the latest request to this endpoint, and the progress of the latest resend, wherever that was requested.
+pub(super) async fn progress(endpoint: &EndpointState) -> Result<Value, Failure> {
+    let config = Arc::clone(&endpoint.status.borrow().config);
+    // The request is read first, so that one that has started never appears with the progress of an earlier resend.
+    let request = endpoint.resend_request.lock().clone();
+    let _guard = endpoint.lookup_lock.lock().await;
+    let resend = run(ResendAction::ReadProgress, config, LOOKUP_TIMEOUT).await?;
+    Ok(json!({"request": request, "resend": resend}))
+}
+
+/// Makes a new request the latest one. Only one may count at a time, because counting can scan the whole outbox.
+fn register_request(latest: &LatestResendRequest) -> Result<ResendRequestReport, Failure> {
+    let mut latest = latest.lock();
+    if latest.as_ref().is_some_and(is_counting) {
+        return Err(still_counting());
+    }
+    let number = latest.as_ref().map_or(1, |previous| previous.number + 1);
+    let report = ResendRequestReport {
+        number,
+        state: ResendRequestState::Counting,
+        plan: None,
+        error: None,
+    };
+    *latest = Some(report.clone());
+    Ok(report)
+}
+
+fn is_counting(request: &ResendRequestReport) -> bool {
+    request.state == ResendRequestState::Counting
+}
+
+/// Makes the relay read the stored resend. It keeps trying while the relay is busy, reconnecting or reloading.
+async fn wake_relay(current_status: watch::Receiver<Status>) {
+    loop {
+        let status = current_status.borrow().clone();
+        let Err(failure) = status.requests.send_request(ParkedRequest::Resend).await else {
+            return;
+        };
+        let is_standby = matches!(status.relay().state, State::Standby { .. });
+        let has_endpoint_stopped = current_status.has_changed().is_err();
+        if is_standby || has_endpoint_stopped || failure.class() != FailureClass::Transient {
+            tracing::warn!(%failure, "cannot notify the active relay of a resend; `{RESEND}` does so");
+            return;
+        }
+        sleep(WAKE_RETRY_INTERVAL).await;
+    }
+}
+
+/// Connects to the configured backend, and carries out `action`.
+async fn run(
+    action: ResendAction,
+    config: Arc<Config>,
+    time_limit: Duration,
+) -> Result<Value, Failure> {
+    let command = move || async move {
+        let config = for_own_shard(&config);
+        match &config.source {
+            SourceConfig::Postgres(source) => {
+                let jobs = Box::pin(ResendJobs::open(&config.for_postgres(source))).await?;
+                Box::pin(execute(action, &jobs, &config)).await
+            }
+            #[cfg(feature = "cassandra")]
+            SourceConfig::Cassandra(source) => {
+                let jobs = Box::pin(GroupResends::open(&config, source)).await?;
+                Box::pin(execute(action, &jobs, &config)).await
+            }
+        }
+    };
+    run_command(time_limit, command).await
+}
+
+async fn execute(
+    action: ResendAction,
+    jobs: &impl ResendStore,
+    config: &Config,
+) -> Result<Value, Failure> {
+    match action {
+        ResendAction::Plan { options, is_dry_run } => {
+            let plan = jobs.plan(&options).await.map_err(|failure| match shard_note(config) {
+                Some(note) if failure.known_fix().is_none() => failure.fix(note),
+                _ => failure,
+            })?;
+            let plan = plan.ok_or_else(invalid_selection)?;
+            if plan.forecast.sendable == 0 {
+                return Err(nothing_sendable(&plan));
+            }
+            if !is_dry_run {
+                jobs.apply(&plan.request).await?;
+            }
+            Ok(describe_plan(&plan, config))
+        }
+        ResendAction::Cancel { force } => {
+            let note = jobs.cancel(force).await?;
+            Ok(json!({"note": note}))
+        }
+        ResendAction::ReadProgress => match jobs.latest().await {
+            Ok(resend) => Ok(describe_progress(&resend)),
+            Err(failure) if failure.error_code() == Some(NO_RESEND) => Ok(Value::Null),
+            Err(failure) => Err(failure),
+        },
+    }
+}
+
+fn describe_plan<R>(plan: &ResendPlan<R>, config: &Config) -> Value {
+    let forecast = &plan.forecast;
+    let mut destinations = Vec::new();
+    for count in forecast.destinations().iter().take(MAX_LISTED_DESTINATIONS) {
+        let sink = config.sinks.get(usize::from(count.sink.0)).map(|(name, _)| name);
+        destinations.push(
+            json!({"sink": sink, "destination": count.routed.name(), "events": count.events}),
+        );
+    }
+    let mut notes = plan.notes.clone();
+    notes.extend(shard_note(config));
+    json!({
+        "events": plan.events,
+        "keys": plan.keys,
+        "sendable": forecast.sendable,
+        "parked": forecast.parked,
+        "unrouted": forecast.unrouted,
+        "uncertain": forecast.uncertain,
+        "later_events": forecast.later_events,
+        "destinations": destinations,
+        "notes": notes,
+    })
+}
+
+fn describe_progress(resend: &ResendStatus) -> Value {
+    let progress = &resend.progress;
+    let state = match progress.ended_at {
+        None if resend.is_canceled => "canceling",
+        None => "running",
+        Some(_) if resend.is_canceled => "canceled",
+        Some(_) => "done",
+    };
+    json!({
+        "state": state,
+        // A resend also repeats the events that are written to its keys while it runs, so it can exceed its plan.
+        "events": resend.events.max(progress.sent),
+        "sent": progress.sent,
+        "not_sent": progress.not_sent,
+        "reasons": progress.refused,
+        "omitted_keys": progress.left_out,
+        "incomplete_keys": progress.stopped,
+        "waiting_for": progress.waits,
+        "ended_at": progress.ended_at,
+    })
+}
+
+/// Says that the request leaves out the other shards, if it does.
+fn shard_note(config: &Config) -> Option<String> {
+    let shard = config.source.postgres()?.sharding.own_shard;
+    (shard.count > 1).then(|| {
+        format!("this covers only the keys of shard {}; use `{RESEND}` for all shards", shard.index)
+    })
+}
+
+fn nothing_sendable<R>(plan: &ResendPlan<R>) -> Failure {
+    let failure = if plan.forecast.parked > 0 {
+        Failure::fixable("their keys have parked events")
+            .fix("retry or skip the parked events, and then resend their keys")
+    } else {
+        Failure::fixable("no route delivers them")
+            .fix("add a route for the events, reload the relay, and resend them")
+    };
+    failure.while_doing("the selected events cannot be resent")
+}
+
+fn invalid_selection() -> Failure {
+    Failure::configuration("a resend needs either a filter or `all`")
+        .fix("filter by `ids`, `key`, `event_type`, `aggregate_type`, `since` or `until`, or set only `all`")
+}
+
+fn still_counting() -> Failure {
+    Failure::definite("the events of an earlier resend request are still being counted")
+        .fix("repeat this request when the count has finished")
+}

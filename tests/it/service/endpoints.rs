@@ -1,0 +1,227 @@
+//! Tests the HTTP endpoints that pause sinks, resend events and list parked events.
+//!
+//! The relay prints orders, and parks invoices, which no route matches. `database.insert` takes an aggregate type, a key and an
+//! event number.
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::support::{Database, Relay, Server, Settings, wait_until};
+
+on_postgres!(
+    a_sink_is_paused_and_resumed,
+    a_resend_is_planned_started_and_canceled,
+    parked_keys_and_events_are_paged,
+    other_sites_and_requests_without_the_token_are_refused,
+);
+
+const LOCAL_HOST: &str = "Host: localhost";
+const JSON_TYPE: &str = "Content-Type: application/json";
+
+async fn a_sink_is_paused_and_resumed(server: Server) {
+    let (database, settings) = set_up(server).await;
+    let mut relay = Relay::streaming(&settings).await;
+    for invalid in [json!({"sink": "other"}), json!({"sinks": "out"}), json!({"for": "soon"})] {
+        post(&settings, "/pause", invalid, 400).await;
+    }
+
+    post(&settings, "/pause", json!({"sink": "out", "for": "2h", "reason": "upgrade"}), 202).await;
+    let status = relay.wait_status("the pause", |it| it["paused"][0]["is_drained"] == true).await;
+    assert_eq!(status["paused"][0]["reason"], "upgrade");
+    assert_eq!(status["paused"][0]["operator"], "127.0.0.1");
+    database.insert("order", "a", 1).await;
+    relay.wait_status("the event", |it| it["events_received"] == 1).await;
+    assert!(relay.printed().is_empty());
+
+    post(&settings, "/resume", json!({}), 202).await;
+    relay.wait_printed(1).await;
+}
+
+async fn a_resend_is_planned_started_and_canceled(server: Server) {
+    let (database, settings) = set_up(server).await;
+    let mut relay = Relay::streaming(&settings).await;
+    database.insert("order", "a", 1).await;
+    database.insert("order", "a", 2).await;
+    database.insert("order", "b", 3).await;
+    relay.wait_printed(3).await;
+    for invalid in [
+        json!({"table": "outbox"}),
+        json!({"all": true, "key": "a"}),
+        json!({"all": true, "rate": 0}),
+        json!({"all": true, "topic": "elsewhere"}),
+    ] {
+        post(&settings, "/resend", invalid, 400).await;
+    }
+    post(&settings, "/resend/cancel", json!({}), 409).await;
+    assert_eq!(request_resend(&settings, json!({"key": "unknown"})).await["state"], "failed");
+
+    let dry_run = request_resend(&settings, json!({"key": "a", "dry_run": true})).await;
+    assert_eq!(dry_run["state"], "planned", "{dry_run}");
+    assert_eq!(dry_run["plan"]["destinations"][0]["events"], 2);
+    assert!(get(&settings, "/resend").await["resend"].is_null());
+
+    assert_eq!(request_resend(&settings, json!({"key": "a"})).await["state"], "started");
+    assert_eq!(wait_for_resend(&settings, "done").await["sent"], 2);
+    relay.wait_printed(5).await;
+
+    // The pause keeps the next resend open.
+    post(&settings, "/pause", json!({}), 202).await;
+    relay.wait_status("the pause", |it| it["paused"][0]["is_drained"] == true).await;
+    assert_eq!(request_resend(&settings, json!({"all": true})).await["state"], "started");
+    assert_eq!(request_resend(&settings, json!({"all": true})).await["state"], "failed");
+    post(&settings, "/resend/cancel", json!({}), 202).await;
+    post(&settings, "/resume", json!({}), 202).await;
+    wait_for_resend(&settings, "canceled").await;
+}
+
+async fn parked_keys_and_events_are_paged(server: Server) {
+    let (database, settings) = set_up(server).await;
+    let relay = Relay::streaming(&settings).await;
+    let mut ids = Vec::new();
+    for (number, key) in (1..).zip(["a", "b", "a", "c", "a"]) {
+        database.insert("invoice", key, number).await;
+        ids.push(database.event_id(number).await);
+    }
+    database.wait_parked([1, 2, 3, 4, 5]).await;
+
+    let mut keys = read_pages(&settings, "keys", "").await;
+    keys.sort_by_key(|entry| entry["key"].to_string());
+    assert_eq!(column(&keys, "key"), json!(["a", "b", "c"]));
+    assert_eq!(column(&keys, "events"), json!([3, 1, 1]));
+    let first = &keys[0]["first"];
+    assert_eq!(first["id"], ids[0]);
+    assert!(first["reason"].is_string() && first["attempts"].is_u64(), "{first}");
+
+    assert_eq!(column(&read_pages(&settings, "events", "").await, "id"), json!(ids));
+    for filter in ["key=a".to_owned(), format!("queue={}", keys[0]["queue"].as_str().unwrap())] {
+        let events = read_pages(&settings, "events", &filter).await;
+        assert_eq!(column(&events, "id"), json!([ids[0], ids[2], ids[4]]));
+    }
+    assert!(read_pages(&settings, "events", "key=%27%5C%00").await.is_empty());
+    for invalid in ["/parked/keys?after=x", "/parked/keys?limit=0", "/parked/events?after=1"] {
+        assert_eq!(relay.get(invalid).await.unwrap().0, 400, "{invalid}");
+    }
+
+    wait_until("a retry time for only the first event", async || {
+        let page = get(&settings, "/parked/events?key=a").await;
+        let has_retry = |index: usize| page["events"][index]["next_retry_at"].is_string();
+        (has_retry(0) && !has_retry(1)).then_some(())
+    })
+    .await;
+}
+
+async fn other_sites_and_requests_without_the_token_are_refused(server: Server) {
+    let reads = ["GET /resend", "GET /parked/keys", "GET /parked/events"];
+    let changes = ["POST /pause", "POST /resume", "POST /resend", "POST /resend/cancel"];
+    let (_database, settings) = set_up(server).await;
+    let mut relay = Relay::streaming(&settings).await;
+    for route in reads.into_iter().chain(changes) {
+        let headers = ["Host: other.example", JSON_TYPE];
+        assert_eq!(send(&settings, route, &headers, "").await.0, 403, "{route}");
+    }
+    for route in changes {
+        for (headers, code) in [
+            (&[LOCAL_HOST, "Content-Type: text/plain"][..], 415),
+            (&[LOCAL_HOST, JSON_TYPE, "Origin: http://other.example"], 403),
+            (&[LOCAL_HOST, JSON_TYPE, "Sec-Fetch-Site: cross-site"], 403),
+        ] {
+            assert_eq!(send(&settings, route, headers, "{}").await.0, code, "{route}");
+        }
+    }
+    for route in ["GET /pause", "GET /resume", "GET /resend/cancel", "OPTIONS /resend"] {
+        assert_eq!(send(&settings, route, &[LOCAL_HOST], "").await.0, 405, "{route}");
+    }
+    relay.terminate().await;
+
+    let settings = settings.with("http.token", "open-sesame");
+    let relay = Relay::streaming(&settings).await;
+    assert!(relay.status().await.unwrap()["paused"][0].is_null());
+    for route in reads.into_iter().chain(changes) {
+        assert_eq!(send(&settings, route, &[LOCAL_HOST, JSON_TYPE], "").await.0, 401, "{route}");
+    }
+    let with_token = [LOCAL_HOST, JSON_TYPE, "Authorization: Bearer open-sesame"];
+    assert_eq!(send(&settings, "GET /parked/keys", &with_token, "").await.0, 200);
+    assert_eq!(send(&settings, "POST /pause", &with_token, "{}").await.0, 202);
+}
+
+async fn set_up(server: Server) -> (Database, Settings) {
+    let database = Database::create(server, "endpoints").await;
+    database.create_outbox().await;
+    // A resend needs a column that records the order of the rows.
+    let add_order =
+        "ALTER TABLE outbox ADD IF NOT EXISTS seq bigint GENERATED BY DEFAULT AS IDENTITY";
+    database.sql().run(add_order).await;
+    let routes = json!([{"match": {"aggregate_type": "order"}}]);
+    let settings = Settings::stdout(&database).with("routes", routes);
+    Relay::init(&settings, &database.admin_url());
+    (database, settings)
+}
+
+/// Requests a resend, and returns the request's outcome once its events are counted.
+async fn request_resend(settings: &Settings, body: Value) -> Value {
+    let accepted = post(settings, "/resend", body, 202).await;
+    wait_until("the count", async || {
+        let request = get(settings, "/resend").await["request"].take();
+        assert_eq!(request["number"], accepted["number"]);
+        (request["state"] != "counting").then_some(request)
+    })
+    .await
+}
+
+async fn wait_for_resend(settings: &Settings, state: &str) -> Value {
+    wait_until(state, async || {
+        let resend = get(settings, "/resend").await["resend"].take();
+        (resend["state"] == state).then_some(resend)
+    })
+    .await
+}
+
+/// Reads the whole `list`, which is `keys` or `events`, in pages of two.
+async fn read_pages(settings: &Settings, list: &str, filter: &str) -> Vec<Value> {
+    let mut entries = Vec::new();
+    let mut after = String::new();
+    loop {
+        let page = get(settings, &format!("/parked/{list}?limit=2&after={after}&{filter}")).await;
+        let on_page = page[list].as_array().unwrap();
+        assert!(on_page.len() <= 2, "{page}");
+        entries.extend_from_slice(on_page);
+        let Some(next) = page["next"].as_str() else { return entries };
+        after = next.to_owned();
+    }
+}
+
+fn column(entries: &[Value], field: &str) -> Value {
+    entries.iter().map(|entry| entry[field].clone()).collect()
+}
+
+/// Repeats the request while it times out, as it can on a loaded machine.
+async fn get(settings: &Settings, path: &str) -> Value {
+    wait_until(path, async || {
+        let (code, answer) = send(settings, &format!("GET {path}"), &[LOCAL_HOST], "").await;
+        assert!(matches!(code, 200 | 503), "{path}: {answer}");
+        (code == 200).then_some(answer)
+    })
+    .await
+}
+
+async fn post(settings: &Settings, path: &str, body: Value, expected_code: u16) -> Value {
+    let route = format!("POST {path}");
+    let (code, answer) = send(settings, &route, &[LOCAL_HOST, JSON_TYPE], &body.to_string()).await;
+    assert_eq!(code, expected_code, "{path} with {body}: {answer}");
+    answer
+}
+
+/// Sends a request for `route`, a method and a path, to the relay. Returns the status code and the JSON of the response.
+async fn send(settings: &Settings, route: &str, headers: &[&str], body: &str) -> (u16, Value) {
+    let mut stream = TcpStream::connect(("127.0.0.1", settings.http_port())).await.unwrap();
+    let headers = headers.join("\r\n");
+    let length = body.len();
+    let request =
+        format!("{route} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, answer) = response.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), serde_json::from_str(answer).unwrap())
+}
