@@ -40,9 +40,6 @@ use crate::relay::parked::ParkedQueueSummary;
 use crate::report::resend::{MAX_LISTED_REASONS, ResendProgress, ResendStatus};
 use crate::routing::{Destination, ResendTarget, Router, ordering_hash};
 
-/// The error code with which a [`ResendStore`] says that it has no resend to show or to cancel.
-pub const NO_RESEND: &str = "no_resend";
-
 /// The events to resend and their destination; see `pgoutbox resend --help`.
 #[derive(Default)]
 pub struct ResendOptions {
@@ -420,9 +417,13 @@ fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Whether a [`ResendStore`] has failed only because it has no resend to show or to cancel.
+pub fn is_no_resend(failure: &Failure) -> bool {
+    failure.to_string() == no_resend_failure().to_string()
+}
+
 pub(super) fn no_resend_failure() -> Failure {
     Failure::definite("no resend is in progress")
-        .code(NO_RESEND)
         .fix("select events to resend; see `pgoutbox resend --help`")
 }
 

@@ -20,7 +20,7 @@ use super::operator::standby_failure;
 use super::trace::LOOKUP_TIMEOUT;
 #[cfg(feature = "cassandra")]
 use crate::admin::cassandra::GroupResends;
-use crate::admin::resend::{NO_RESEND, ResendJobs, ResendOptions, ResendPlan, ResendStore};
+use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore, is_no_resend};
 use crate::config::{Config, SourceConfig};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -158,9 +158,7 @@ pub(super) async fn cancel(body: CancelBody, endpoint: &EndpointState) -> Result
             Ok(answer)
         }
         // The operator must not conclude that nothing will be sent.
-        Err(failure) if was_counting && failure.error_code() == Some(NO_RESEND) => {
-            Err(still_counting())
-        }
+        Err(failure) if was_counting && is_no_resend(&failure) => Err(still_counting()),
         Err(failure) => Err(failure),
     }
 }
@@ -262,7 +260,7 @@ async fn execute(
         }
         ResendAction::ReadProgress => match jobs.latest().await {
             Ok(resend) => Ok(describe_progress(&resend)),
-            Err(failure) if failure.error_code() == Some(NO_RESEND) => Ok(Value::Null),
+            Err(failure) if is_no_resend(&failure) => Ok(Value::Null),
             Err(failure) => Err(failure),
         },
     }

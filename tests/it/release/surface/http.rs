@@ -31,7 +31,7 @@ async fn routes_match_the_list(server: Server) {
         // A POST needs a valid body. `"refresh"` is harmless: it only asks the relay to store the events that it holds in memory.
         for (method, body) in [("GET", ""), ("HEAD", ""), ("POST", "\"refresh\"")] {
             let route = format!("{method} {path}");
-            if responds_with_200(settings.http_port(), &route, body).await {
+            if is_served(settings.http_port(), &route, body).await {
                 observed.insert(route);
             }
         }
@@ -39,7 +39,7 @@ async fn routes_match_the_list(server: Server) {
     assert_matches_list("http.txt", &observed);
 }
 
-async fn responds_with_200(port: u16, route: &str, body: &str) -> bool {
+async fn is_served(port: u16, route: &str, body: &str) -> bool {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let request = format!(
         "{route} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
@@ -48,5 +48,6 @@ async fn responds_with_200(port: u16, route: &str, body: &str) -> bool {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; "HTTP/1.0 200".len()];
     stream.read_exact(&mut status).await.unwrap();
-    status.ends_with(b"200")
+    // A route that expects another body, such as `POST /pause`, refuses this one with 400. An unknown route returns 405.
+    status.ends_with(b"200") || (route.starts_with("POST") && status.ends_with(b"400"))
 }
