@@ -84,6 +84,7 @@ use self::shutdown::Drain;
 use self::status::StatusView;
 use self::unconfirmed::{StreamSample, UnconfirmedAge};
 use super::backend::Storage;
+use super::pause::PausedSink;
 use super::receipt::ReceiptBatch;
 use super::report::state::State;
 use super::source::{Batch, Health};
@@ -209,6 +210,17 @@ impl<'a> Core<'a> {
     /// instance may have taken over. `None` sets no limit.
     pub fn set_owned_until(&mut self, deadline: Option<Now>) {
         self.cx.owned_until = deadline;
+    }
+
+    /// Pauses the listed sinks and resumes all others, from the next step on. The driver must also call this before a session's
+    /// first step.
+    pub fn set_pauses(&mut self, pauses: &[PausedSink]) {
+        self.parker.set_pauses(&mut self.cx, pauses);
+    }
+
+    /// Returns whether no paused sink has an event in flight.
+    pub fn are_paused_sinks_drained(&self) -> bool {
+        self.cx.pipeline.dispatch.paused_sinks().all(dispatch::SinkDispatcher::is_drained)
     }
 
     /// Returns whether the core can take another batch. It cannot while too many receipts await storing, or while the window has
@@ -513,8 +525,14 @@ impl<'a> Core<'a> {
 
     /// Returns whether a draining session has no work left to wait for.
     fn is_drained(&self) -> bool {
-        let is_reading = self.intake.wants_changes(&self.cx);
-        let is_writing = if self.cx.shutdown.is_stopping() {
+        let has_pause = self.cx.pipeline.dispatch.paused_sinks().next().is_some();
+        // Paused events can fill the window, so that the open transaction cannot be read to its end. As long as any of the window's
+        // events can still be sent or parked, the conditions below keep the session waiting.
+        let is_stuck = has_pause && self.unsettled() > 0 && self.parker.is_window_full(&self.cx);
+        let is_reading = self.intake.wants_changes(&self.cx) && !is_stuck;
+        // A paused event that is left in memory would make the next session repeat the later events of the other sinks.
+        let parks_paused_events = has_pause && self.parker.evicts_paused_events(&self.cx);
+        let is_writing = if self.cx.shutdown.is_stopping() || parks_paused_events {
             self.parker.has_pending_writes(&self.cx)
         } else {
             // A new session follows, so wait only until the delivered events are removed from the store. That session would
@@ -525,6 +543,9 @@ impl<'a> Core<'a> {
         // `has_only_probes` refers to the events that test a failing destination whose circuit breaker is open, and not to a
         // lookahead. They are unlikely to be acknowledged, so only a stop waits for them, in order to park them.
         let is_sending = |sink: &dispatch::SinkDispatcher| {
+            if sink.is_paused() {
+                return !sink.is_drained() || (parks_paused_events && sink.unsettled_count() > 0);
+            }
             sink.unsettled_count() > 0
                 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };

@@ -7,7 +7,7 @@
 use std::iter;
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::{info, warn};
@@ -15,12 +15,14 @@ use tracing::{info, warn};
 use super::backend::{SettledProgress, Stream};
 use super::control::{ParkedAnswer, RequestReceiver};
 use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL};
+use super::pause::{PauseChannel, Pauses};
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
 use super::resend::Resender;
 use super::source::{Batch, Source};
 use super::stop::StopSignal;
 use super::store::{Store, StoreAnswer};
+use crate::config::SinkConfig;
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 
@@ -43,6 +45,7 @@ pub(super) struct RelayChannels<'a> {
     pub(super) publisher: &'a Publisher,
     /// The heartbeat that the liveness probe checks.
     pub(super) liveness: &'a Liveness,
+    pub(super) pause_channel: &'a PauseChannel,
 }
 
 /// How a session has ended, which tells the supervisor what to do next. `S` is the backend's source.
@@ -65,6 +68,12 @@ pub(super) struct Driver<'a, S> {
     /// What the core's last step asks the driver to do. The value is reused for every step.
     effects: Effects,
     channels: RelayChannels<'a>,
+    /// The configured sinks, to which the pauses are matched.
+    sinks: &'a [(String, SinkConfig)],
+    /// The backend's pauses. They are polled on each tick, so that they add no cost to an event.
+    pauses: watch::Receiver<Pauses>,
+    /// The revision of the pauses that the core has.
+    pause_revision: u64,
     source: S,
     batches: mpsc::Receiver<Batch>,
     /// This is `None` if the backend cannot park events.
@@ -79,6 +88,7 @@ impl<'a, S: Source> Driver<'a, S> {
     /// `pipeline` has the parts of the core that outlive a session, such as the sinks, the router and the window.
     pub(super) fn new(
         pipeline: &'a mut Pipeline,
+        sinks: &'a [(String, SinkConfig)],
         channels: RelayChannels<'a>,
         stream: Stream<S>,
     ) -> Self {
@@ -88,6 +98,9 @@ impl<'a, S: Source> Driver<'a, S> {
         Self {
             core,
             effects: Effects::default(),
+            sinks,
+            pauses: channels.pause_channel.subscribe(),
+            pause_revision: 0,
             channels,
             source,
             batches,
@@ -99,7 +112,11 @@ impl<'a, S: Source> Driver<'a, S> {
 
     /// Runs the session to its end. The source is then closed, or returned in the outcome if it has failed.
     pub(super) async fn run(mut self) -> SessionOutcome<S> {
-        let end = match self.run_core().await {
+        self.apply_pauses();
+        let end = self.run_core().await;
+        self.channels.pause_channel.set_drained_revision(None);
+
+        let end = match end {
             SessionEnd::Stopped => SessionOutcome::Stopped,
             SessionEnd::Reopen => SessionOutcome::Reopen,
             SessionEnd::SourceLost(failure) => {
@@ -153,12 +170,25 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
-    /// Updates the liveness heartbeat, passes the source's health to the core, and checks whether the source has ended.
+    /// Passes the backend's current pauses to the core.
+    fn apply_pauses(&mut self) {
+        let pauses = self.pauses.borrow_and_update().clone();
+        self.pause_revision = pauses.revision;
+        self.core.set_pauses(&pauses.paused_sinks(self.sinks));
+    }
+
+    /// Updates the liveness heartbeat, passes the pauses and the source's health to the core, and checks whether the source has ended.
     async fn tick(&mut self) {
         let health = self.source.health();
         // The heartbeat also covers the source's reader thread, whose loop count stops rising if it is stuck.
         self.channels.liveness.beat_if_reader_advanced(health.reader_iterations);
+        if self.pauses.has_changed().unwrap_or(false) {
+            self.apply_pauses();
+        }
         self.step(Input::Tick(health));
+        // The step has published the status, so a command that sees this acknowledgement also finds its change there.
+        let drained_revision = self.core.are_paused_sinks_drained().then_some(self.pause_revision);
+        self.channels.pause_channel.set_drained_revision(drained_revision);
 
         // A failed source closes the batch channel. `run_core` does not poll that channel while the window is full, so it is
         // checked here too. Any batches that are left in it for lack of room are read again by the next session.

@@ -1,7 +1,7 @@
 //! Defines the pauses with which an operator stops delivery to a sink, and the channel on which a backend passes them to its relay.
 //!
 //! ```text
-//!  backend ── PauseChannel::set(pauses) ──▶ driver ── Input::Pause ──▶ core
+//!  backend ── PauseChannel::set(pauses) ──▶ driver ── set_pauses ──▶ core
 //!          ◀─ PauseChannel::drained_revision ───┘
 //! ```
 //!
@@ -131,6 +131,11 @@ impl PauseChannel {
     /// Returns the pauses that were last set.
     pub fn current(&self) -> Pauses {
         self.pauses.borrow().clone()
+    }
+
+    /// Returns the names of those of `sinks` that are paused.
+    pub(super) fn paused_names(&self, sinks: &[(String, SinkConfig)]) -> Vec<String> {
+        self.current().paused_sinks(sinks).into_iter().map(|paused| paused.sink).collect()
     }
 
     pub fn subscribe(&self) -> watch::Receiver<Pauses> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::pause::PauseChannel;
 use super::report::state::State;
 use crate::config::Config;
 use crate::primitives::failure::Failure;
@@ -37,11 +38,12 @@ impl Readiness {
     pub(super) async fn publish_states(
         &mut self,
         config: &Config,
+        pauses: &PauseChannel,
         mut backend_states: watch::Receiver<State>,
         publish: impl Fn(State),
     ) -> Infallible {
         // The first test has no delay, but runs only once the relay turns out to be a standby.
-        let mut test = pin!(test_brokers(config, Duration::ZERO));
+        let mut test = pin!(test_brokers(config, pauses, Duration::ZERO));
         // Any state other than `Starting` means that the backend waits for another instance.
         let mut is_waiting = false;
         loop {
@@ -51,7 +53,7 @@ impl Readiness {
                 }
                 result = &mut test, if is_waiting && !matches!(self.last_test, Some(Ok(()))) => {
                     self.last_test = Some(result);
-                    test.set(test_brokers(config, RETEST_INTERVAL));
+                    test.set(test_brokers(config, pauses, RETEST_INTERVAL));
                 }
                 // The backend has closed its channel and no test is due, so there is nothing more to publish.
                 else => return std::future::pending().await,
@@ -70,13 +72,19 @@ impl Readiness {
     }
 }
 
-/// Waits for `delay`, and then probes every sink. Returns the first failure.
-async fn test_brokers(config: &Config, delay: Duration) -> Result<(), Failure> {
+/// Waits for `delay`, and then probes every sink that is not paused. Returns the first failure.
+async fn test_brokers(
+    config: &Config,
+    pauses: &PauseChannel,
+    delay: Duration,
+) -> Result<(), Failure> {
     sleep(delay).await;
-    for probe in start::probe_sinks(config).await? {
-        probe.outcome?;
+    let paused = pauses.paused_names(&config.sinks);
+    let faults = start::probe_for_faults(config, &paused).await?;
+    match faults.into_iter().next() {
+        Some(fault) => Err(fault.failure),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns the state of a standby whose broker test has failed. `Blocked` fails the readiness probe, so that an orchestrator

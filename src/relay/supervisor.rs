@@ -26,6 +26,7 @@ use super::backend::{Backend, OpenContext, Opened, Stream};
 use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
 use super::driver::{Driver, RelayChannels, SessionOutcome};
+use super::pause::PauseChannel;
 use super::report::journal::Journal;
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
@@ -103,6 +104,8 @@ pub struct Relay<B> {
     request_sender: RequestSender,
     /// Operators' requests, such as to retry or skip parked events.
     requests: RequestReceiver,
+    /// The backend reports here which sinks an operator has paused.
+    pause_channel: PauseChannel,
 }
 
 impl<B: Backend> Relay<B> {
@@ -124,6 +127,7 @@ impl<B: Backend> Relay<B> {
                 config.source.group().map(str::to_owned),
                 options.journal.clone(),
             ),
+            pause_channel: backend.pause_channel(),
             config,
             backend,
             metrics: Arc::new(metrics),
@@ -246,7 +250,7 @@ impl<B: Backend> Relay<B> {
 
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
-                never = refresh_idle_status(&self.publisher, pipeline) => match never {},
+                never = refresh_idle_status(&self.publisher, pipeline, &self.config, &self.pause_channel) => match never {},
             }
         }
     }
@@ -258,7 +262,8 @@ impl<B: Backend> Relay<B> {
             self.readiness = Readiness::proven();
         }
 
-        let Self { config, backend, metrics, journal, publisher, readiness, .. } = self;
+        let Self { config, backend, metrics, journal, publisher, readiness, pause_channel, .. } =
+            self;
         // While it waits, the backend reports its state on this channel. `publish_states` passes each state on, except that
         // it shows a standby as starting or blocked until its brokers have passed their test.
         let (waiting, states) = watch::channel(State::default());
@@ -281,8 +286,8 @@ impl<B: Backend> Relay<B> {
 
         tokio::select! {
             opened = backend.open(context) => opened,
-            never = readiness.publish_states(config, states, publish) => match never {},
-            never = refresh_idle_status(publisher, pipeline) => match never {},
+            never = readiness.publish_states(config, pause_channel, states, publish) => match never {},
+            never = refresh_idle_status(publisher, pipeline, config, pause_channel) => match never {},
         }
     }
 
@@ -293,10 +298,11 @@ impl<B: Backend> Relay<B> {
         stop: &mut StopSignal,
     ) -> SessionOutcome<B::Source> {
         self.has_streamed = true;
-        let Self { sink_reports, requests, publisher, liveness, .. } = self;
+        let Self { config, sink_reports, requests, publisher, liveness, pause_channel, .. } = self;
         Driver::new(
             pipeline,
-            RelayChannels { sink_reports, requests, stop, publisher, liveness },
+            &config.sinks,
+            RelayChannels { sink_reports, requests, stop, publisher, liveness, pause_channel },
             stream,
         )
         .run()
@@ -338,10 +344,16 @@ impl<B: Backend> Relay<B> {
 }
 
 /// Keeps the status current between sessions, until it is cancelled.
-async fn refresh_idle_status(publisher: &Publisher, pipeline: &Pipeline) -> Infallible {
+async fn refresh_idle_status(
+    publisher: &Publisher,
+    pipeline: &Pipeline,
+    config: &Config,
+    pause_channel: &PauseChannel,
+) -> Infallible {
     loop {
         publisher.update(|status| {
             status.sinks = pipeline.dispatch.statuses();
+            status.set_pauses_between_sessions(pause_channel.current().paused_sinks(&config.sinks));
             // This removes what only a running session keeps current, such as whether the window is full.
             status.clear_session();
         });

@@ -142,15 +142,20 @@ pub struct FixedDestinations {
 ///
 /// Fails if two sinks have the same name. The failure of a sink itself is part of its result.
 pub async fn probe_sinks(config: &Config) -> Result<Vec<SinkProbe>, Failure> {
-    Ok(probe_with_mailboxes(config).await?.into_iter().map(|(probe, _)| probe).collect())
+    let probes = probe_with_mailboxes(config, /* skipped */ &[]).await?;
+    Ok(probes.into_iter().map(|(probe, ..)| probe).collect())
 }
 
 /// Probes the sinks, and returns each failure with its sink's settings and the failing destination, if there is one. A reload
-/// compares these with the faults of the running configuration, to find out which ones are new.
-pub async fn probe_for_faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
-    let probes = probe_with_mailboxes(config).await?;
+/// compares these with the faults of the running configuration, to find out which ones are new. The sinks that
+/// `skipped` names are not contacted.
+pub async fn probe_for_faults<'a>(
+    config: &'a Config,
+    skipped: &[String],
+) -> Result<Vec<SinkFault<'a>>, Failure> {
+    let probes = probe_with_mailboxes(config, skipped).await?;
     let mut faults = Vec::new();
-    for ((probe, mailbox), (_, sink)) in probes.into_iter().zip(&config.sinks) {
+    for (probe, sink, mailbox) in probes {
         if let Err(failure) = probe.outcome {
             faults.push(SinkFault::new(sink, failure, &mailbox));
         }
@@ -158,8 +163,12 @@ pub async fn probe_for_faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Fai
     Ok(faults)
 }
 
-/// Probes the sinks in their configured order. Each result comes with the mailbox that holds the sink's reports.
-async fn probe_with_mailboxes(config: &Config) -> Result<Vec<(SinkProbe, Mailbox)>, Failure> {
+/// Probes the sinks in their configured order, except those that `skipped` names. Each result comes with the sink's settings, and
+/// the mailbox that holds its reports.
+async fn probe_with_mailboxes<'a>(
+    config: &'a Config,
+    skipped: &[String],
+) -> Result<Vec<(SinkProbe, &'a SinkConfig, Mailbox)>, Failure> {
     // A sink cannot start without metrics. These ones are discarded after the probe.
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
@@ -168,6 +177,9 @@ async fn probe_with_mailboxes(config: &Config) -> Result<Vec<(SinkProbe, Mailbox
 
     let mut probes = Vec::new();
     for (index, (name, settings)) in config.sinks.iter().enumerate() {
+        if skipped.contains(name) {
+            continue;
+        }
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
         let outcome = match start(config, index, &mailbox, metrics, StartMode::Probe).await {
@@ -179,7 +191,7 @@ async fn probe_with_mailboxes(config: &Config) -> Result<Vec<(SinkProbe, Mailbox
             }
             Err(failure) => Err(failure),
         };
-        probes.push((SinkProbe { sink: name.clone(), outcome }, mailbox));
+        probes.push((SinkProbe { sink: name.clone(), outcome }, settings, mailbox));
     }
     Ok(probes)
 }

@@ -194,6 +194,8 @@ pub enum Action {
     ExpectSteadyCatchUp,
     /// The store must have exactly this many rows. Never generated.
     ExpectStored(usize),
+    /// The relay's latest status must have the state with this name. Never generated.
+    ExpectState(&'static str),
     /// Sets whether events of the kinds `Poison` and `Unsendable` are accepted.
     AcceptPoison(bool),
     AddPartition,
@@ -209,6 +211,9 @@ pub enum Action {
     /// The store queues an answer which says that all its writes so far are durable. This does nothing while the standby is lost.
     ReportDurable,
 
+    /// An operator pauses the broker's sink.
+    Pause(Broker),
+    Resume(Broker),
     /// An operator makes the relay reread the store's content.
     Refresh,
     /// An operator retries all parked events.
@@ -244,7 +249,7 @@ pub enum Action {
     Reconfigure(ConfigEdit),
     /// Starts a session that reads up to this many unconfirmed events from their table instead of the WAL.
     ReadTable(usize),
-    /// Ends all faults.
+    /// Ends all faults and pauses.
     Heal,
 }
 

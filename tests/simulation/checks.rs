@@ -61,6 +61,8 @@ pub enum Check {
     Memory,
     /// The relay behaved wrongly while no destination accepted events.
     Outage,
+    /// A paused sink got an event, or was reported as drained too early.
+    Pause,
     /// Undeliverable events held back the confirmed position.
     Isolation,
     /// A degraded destination delayed other events, or got too many requests.

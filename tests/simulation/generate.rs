@@ -190,6 +190,22 @@ pub fn column_hold_history(seed: u64) -> History {
     History { settings, actions }
 }
 
+/// Pauses and resumes sinks at random points of the seed's ordinary [`history`].
+pub fn pause_history(seed: u64) -> History {
+    let History { settings, mut actions } = history(seed);
+    // The inverted seed makes these choices independent of the ordinary history's.
+    let mut rng = SmallRng::seed_from_u64(!seed);
+    let pause_count = pick(&mut rng, &[1, 2, 4]);
+    for _ in 0..pause_count {
+        let broker = pick(&mut rng, &Broker::ALL);
+        let start = rng.random_range(0..=actions.len());
+        let end = rng.random_range(start..=actions.len());
+        actions.insert(end, Action::Resume(broker));
+        actions.insert(start, Action::Pause(broker));
+    }
+    History { settings, actions }
+}
+
 /// Mixes traffic to Kafka and failing batches into the beginning of the seed's ordinary [`history`].
 pub fn kafka_history(seed: u64) -> History {
     let History { mut settings, actions: mut background } = history(seed);

@@ -17,6 +17,7 @@
 //! | `conformance` | Tests that the simulated store behaves like the real ones, which it reaches through `shared_servers` |
 //! | `batching`, `catch_up` | Script histories for adaptive batching, and for the delivery of parked events after an outage |
 //! | `column_holds` | Scripts a history in which a migration leaves the columns of a row uncertain |
+//! | `pauses` | Scripts histories in which an operator pauses sinks |
 //! | `producer_expiry`, `withdrawal` | Script histories in which Kafka forgets a producer, or the relay takes events back from a sink |
 
 #![cfg(test)]
@@ -45,6 +46,7 @@ mod batching;
 mod catch_up;
 mod column_holds;
 mod conformance;
+mod pauses;
 mod producer_expiry;
 mod registry;
 mod regressions;
@@ -63,6 +65,8 @@ const DEFAULT_HISTORIES: u64 = 1000;
 const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
 /// One in this many seeds also runs a history in which some rows have a column hold.
 const SEEDS_PER_COLUMN_HOLD_HISTORY: u64 = 4;
+/// One in this many seeds also runs a history in which sinks are paused and resumed.
+const SEEDS_PER_PAUSE_HISTORY: u64 = 3;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
@@ -79,6 +83,9 @@ fn generated_histories_keep_the_guarantees() {
         }
         if seed.is_multiple_of(SEEDS_PER_COLUMN_HOLD_HISTORY) {
             coverage.add(&run_and_shrink(generate::column_hold_history(seed), is_verbose)?);
+        }
+        if seed.is_multiple_of(SEEDS_PER_PAUSE_HISTORY) {
+            coverage.add(&run_and_shrink(generate::pause_history(seed), is_verbose)?);
         }
         Ok(coverage)
     });

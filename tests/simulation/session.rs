@@ -9,8 +9,10 @@
 //!
 //! The submodules run the actions that are scenarios with their own checks: an outage of all destinations (`outage`), a catch-up in which
 //! no key may starve (`progress`), and a degraded destination that must not delay the others (`timeliness`).
+//! `pause` pauses and resumes sinks.
 
 mod outage;
+mod pause;
 mod progress;
 mod timeliness;
 
@@ -112,6 +114,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
     /// Applies actions until the session ends. Fails if a check is violated, or if the drain takes too long.
     pub fn run(mut self) -> Checked<Exit> {
+        self.pass_pauses();
         // The resender's first step gives the core the incomplete keys.
         self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
@@ -159,6 +162,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
         self.core.step(self.world.now, input, &mut self.effects);
         self.core.check_invariants();
+        self.check_pauses()?;
         self.observe_sinks()?;
         for job in std::mem::take(&mut self.effects.store_jobs) {
             self.submit(job)?;
@@ -272,6 +276,10 @@ impl<'a, 'h> Session<'a, 'h> {
                 let stored = self.world.store.rows.len();
                 ensure!(Delivery, stored == count, "{stored} rows are stored instead of {count}");
             }
+            Action::ExpectState(expected) => {
+                let state = self.effects.status.as_ref().map(|status| status.state.name());
+                ensure!(Delivery, state == Some(expected), "the state is {state:?}");
+            }
             Action::ExpectInFlight(broker, count) => {
                 let in_flight = self.clients[broker as usize].0.lock().in_flight();
                 ensure!(Delivery, in_flight == count, "{in_flight} in flight instead of {count}");
@@ -290,6 +298,8 @@ impl<'a, 'h> Session<'a, 'h> {
                 let position = self.world.wal.durable_position();
                 self.store_worker.answers.extend(position.map(StoreAnswer::Durable));
             }
+            Action::Pause(broker) => self.set_paused(broker, true)?,
+            Action::Resume(broker) => self.set_paused(broker, false)?,
             Action::Refresh => self.request(Some(ParkedRequest::Refresh))?,
             Action::RetryAll => self.request(Some(store::retry_all()))?,
             Action::Retry(nth) => {
@@ -349,6 +359,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.world.frozen_processes -= 1;
                 // The empty change gives this process's clients the conditions that have changed meanwhile.
                 self.change_conditions(|_| {});
+                self.pass_pauses();
             }
             // The frozen process would resume with its old routes, but the checks know only one configuration.
             Action::Reconfigure(_) if self.world.frozen_processes > 0 => {}
@@ -388,6 +399,9 @@ impl<'a, 'h> Session<'a, 'h> {
                 ..Conditions::default()
             }
         });
+        for broker in Broker::ALL {
+            self.set_paused(broker, false)?;
+        }
         if self.is_owner() {
             self.run_resender(MAX_RESEND_STEPS)
         } else {

@@ -138,6 +138,8 @@ pub struct Client {
     pub observations: Vec<Observation>,
     /// How many messages the client has accepted for sending, including retries.
     pub requests: usize,
+    /// Whether the core has called `enqueue` in its current step.
+    pub was_offered_event: bool,
     /// The time since a degraded destination last accepted a message, by which a throttling one limits its rate.
     time_since_last_accepted: Duration,
     broker: Broker,
@@ -173,6 +175,7 @@ impl SharedClient {
             mailbox: Mailbox::default(),
             observations: Vec::new(),
             requests: 0,
+            was_offered_event: false,
             time_since_last_accepted: Duration::ZERO,
             broker,
             conditions: Conditions::default(),
@@ -295,6 +298,11 @@ impl Client {
 
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && !self.has_reports() && !self.is_withdrawing
+    }
+
+    /// Returns whether the broker will receive nothing more, apart from withdrawn messages, which are in doubt.
+    pub fn is_drained(&self) -> bool {
+        self.is_withdrawing || self.in_flight.is_empty()
     }
 
     pub fn in_flight(&self) -> usize {
@@ -443,6 +451,7 @@ impl Client {
 
     /// Returns `false` if the client cannot accept the message now. An unsendable message is accepted and then rejected.
     fn enqueue(&mut self, id: DeliveryId, message: Message) -> bool {
+        self.was_offered_event = true;
         if self.is_withdrawing || self.mailbox.reports_taken() < self.paused_until_report {
             return false;
         }

@@ -60,6 +60,8 @@ pub struct World<'h> {
     pub abandoned_keys: BTreeSet<AbandonedKey>,
     /// The brokers' current state and faults.
     pub conditions: Conditions,
+    /// Whether an operator has paused each sink, indexed by [`Broker`].
+    pub is_paused: [bool; 2],
     /// How the history has changed the sink names, routes and ordering key so far.
     pub routing: Routing,
     /// What the brokers have stored, in order.
@@ -140,6 +142,7 @@ impl<'h> World<'h> {
                 sends_withdrawn_messages: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },
+            is_paused: [false; 2],
             routing: Routing::default(),
             messages: Vec::new(),
             message_count_at_session_start: 0,

@@ -177,6 +177,10 @@ impl Dispatch {
         self.sinks().any(|dispatcher| !dispatcher.is_unreachable())
     }
 
+    pub(super) fn paused_sinks(&self) -> impl Iterator<Item = &SinkDispatcher> {
+        self.sinks().filter(|dispatcher| dispatcher.is_paused())
+    }
+
     /// How many events are queued for any sink or in flight.
     pub(super) fn unsettled_count(&self) -> usize {
         self.sinks().map(SinkDispatcher::unsettled_count).sum()

@@ -28,6 +28,7 @@
 //! | [`requests`] | Serves operators |
 //! | [`outage`], [`wal_budget`] | Suspend parking during a total outage, until the WAL budget is exceeded |
 //! | [`recall`] | Takes events back from the sinks |
+//! | [`pause`] | Applies an operator's pauses of sinks |
 //! | [`schema_wait`] | Holds an event that matches no loaded schema until the schemas are reloaded from the registry |
 //! | [`resends`] | Decides which blocked keys a resend waits for |
 
@@ -39,6 +40,7 @@ mod requests;
 mod outage;
 mod wal_budget;
 mod recall;
+mod pause;
 mod resends;
 
 use std::collections::HashSet;
@@ -421,6 +423,7 @@ impl Parker {
         }
         self.track_outage(cx);
         self.evict_from_unreachable_sinks(cx);
+        self.drain_paused_sinks(cx);
 
         self.write_held(cx, self.flush_mode(cx));
         if cx.shutdown.is_connected() {

@@ -33,6 +33,7 @@
 //! | `writes` | Chooses the held events to store, and tracks how full the store is |
 //! | `schedule` | Chooses the keys to retry |
 //! | `retries` | Follows each retry to its end |
+//! | `pause` | Tracks the paused sinks, whose keys are not retried |
 //! | `reconcile` | Updates the keys to match what the store contains |
 //! | `schema_wait` | Releases the keys that wait for schemas to be reloaded from the registry |
 //! | `catch_up` | Measures a *catch-up*, the delivery of stored events after their destination has recovered |
@@ -52,6 +53,7 @@ mod precedence;
 mod writes;
 mod schedule;
 mod retries;
+mod pause;
 mod reconcile;
 mod schema_wait;
 mod catch_up;
@@ -92,7 +94,7 @@ pub use self::writes::Flush;
 use self::writes::StoreWrites;
 use crate::outbox::Place;
 use crate::relay::parked::ParkedTotals;
-use crate::routing::Destination;
+use crate::routing::{Destination, SinkIndex};
 
 #[derive(Debug, Default)]
 pub struct Queues {
@@ -126,6 +128,8 @@ pub struct Queues {
     recent_event_size: usize,
     /// The start of the session. It is `None` only in a default value.
     started_at: Option<Instant>,
+    /// The sinks that an operator has paused.
+    paused_sinks: Vec<SinkIndex>,
     pub groups: FailureGroups,
     /// Tracks how full the store is, and which write is pending.
     pub store: StoreWrites,

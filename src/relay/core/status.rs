@@ -13,6 +13,7 @@ use super::parking::Parker;
 use super::shutdown::Drain;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::pause::PausedSink;
 use crate::relay::report::snapshot::SessionSnapshot;
 use crate::relay::report::state::{
     BlockedDestination, OldestUnsettledEvent, PublicationGap, SinkStatus, State, StateError,
@@ -57,13 +58,28 @@ impl StatusView<'_> {
             self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
         combine(
             session_states
-                .chain(self.parker.queues().halted_state())
+                .chain(self.halting_events_state())
                 .chain(self.outage())
                 .chain(self.window_stalled()),
         )
     }
 
-    /// Returns the state during a total outage, or `None` if any sink accepts events.
+    /// Returns the state that halting events cause. Those that only wait for a paused sink do not block the relay.
+    fn halting_events_state(&self) -> Option<State> {
+        let queues = self.parker.queues();
+        match queues.halted_state()? {
+            State::Blocked { .. } if queues.halts_only_paused_sinks() => None,
+            state => Some(state),
+        }
+    }
+
+    fn pause_status(&self, sink: &SinkDispatcher) -> Option<PausedSink> {
+        let mut status = sink.pause_status()?;
+        status.events += self.parker.queues().count_waiting_for(sink.index);
+        Some(status)
+    }
+
+    /// Returns the state during a total outage, or `None` if any sink accepts events. It is `Streaming` if every sink is paused.
     fn outage(&self) -> Option<State> {
         let dispatch = &self.cx.pipeline.dispatch;
         if !dispatch.is_any_reachable() {
@@ -108,6 +124,7 @@ impl StatusView<'_> {
             can_deliver: self.can_deliver(),
             blocked_by: self.oldest_unsettled(),
             sinks: pipeline.dispatch.sinks().map(|sink| self.sink_status(sink)).collect(),
+            paused: pipeline.dispatch.sinks().filter_map(|sink| self.pause_status(sink)).collect(),
             parked: queues.report(sink_name, is_reachable, self.cx.now.instant),
             wal_budget: pipeline.pressure.status,
             halted_events: queues.halted_events(),
@@ -165,7 +182,7 @@ impl StatusView<'_> {
         // it. To avoid a false alarm, open breakers are shown only if events wait because of a failure of this sink, or a
         // destination is blocked.
         let has_failing_events =
-            self.parker.queues().groups.failing_causes(sink.index).next().is_some();
+            self.parker.queues().groups.failing_causes(sink.index).any(|cause| !cause.is_pause());
         if has_failing_events || !status.blocked.is_empty() {
             status.open_breakers = sink.open_breakers();
         }
@@ -182,12 +199,18 @@ impl StatusView<'_> {
     fn window_stalled(&self) -> Option<State> {
         let pipeline = &self.cx.pipeline;
         let queues = self.parker.queues();
-        if !self.parker.is_window_full(self.cx) || queues.held_count() == 0 {
+        let has_waiting_events = queues.held_count() > 0
+            || pipeline.dispatch.paused_sinks().any(|sink| sink.unsettled_count() > 0);
+        if !self.parker.is_window_full(self.cx) || !has_waiting_events {
             return None;
         }
 
         // This is set if the store of parked events is full, or its last write has failed.
         let write_failure = queues.write_failure();
+        // While every sink is paused, the events are meant to wait in the source.
+        if write_failure.is_none() && pipeline.dispatch.sinks().all(SinkDispatcher::is_paused) {
+            return None;
+        }
         // In a total outage, events are parked only so that the slot can release WAL. Parking writes WAL itself, so the parked bytes
         // are then capped at a fraction of the released WAL.
         // `fits_cap` says that all events in memory can be parked within that cap.

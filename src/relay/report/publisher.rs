@@ -9,6 +9,7 @@ use tracing::info;
 use super::journal::{Journal, Tone};
 use super::state::{LastError, RelayStatus, SinkStatus, State};
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::pause::PAUSED_CODE;
 
 /// The only writer of a relay's status.
 #[derive(Clone, Debug)]
@@ -108,7 +109,8 @@ fn record_sink_error(before: &[SinkStatus], status: &mut RelayStatus) {
     let newly_blocked = newly_blocked.map(|it| (Timestamp::now(), &it.reason));
     // `obstacles` lists why events are held or parked: each entry is a destination, its reason for rejecting events, and
     // the time of the first rejection.
-    let rejected = status.parked.obstacles.iter().map(|it| (it.since, &it.reason));
+    let failures = status.parked.obstacles.iter().filter(|it| it.code != PAUSED_CODE);
+    let rejected = failures.map(|it| (it.since, &it.reason));
 
     let newest = rejected.chain(newly_blocked).max();
     if let Some((at, reason)) = newest

@@ -6,6 +6,7 @@ use super::state::{
     SinkStatus, State, StateError,
 };
 use crate::outbox::Position;
+use crate::relay::pause::PausedSink;
 
 #[derive(Debug)]
 pub struct SessionSnapshot {
@@ -26,6 +27,7 @@ pub struct SessionSnapshot {
     /// The oldest unsettled event, which holds back the confirmed position.
     pub blocked_by: Option<OldestUnsettledEvent>,
     pub sinks: Vec<SinkStatus>,
+    pub paused: Vec<PausedSink>,
     pub parked: ParkedStatus,
     /// The limit on the slot's lag above which waiting events are parked to free the WAL, and whether that is happening. It
     /// is `None` if there is no such limit.
@@ -50,6 +52,7 @@ impl SessionSnapshot {
         status.can_deliver = self.can_deliver;
         status.blocked_by = self.blocked_by;
         status.sinks = self.sinks;
+        status.paused = self.paused;
         status.parked = self.parked;
         status.wal_budget = self.wal_budget;
         status.halted_events = self.halted_events;

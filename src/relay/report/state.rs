@@ -255,6 +255,20 @@ impl RelayStatus {
         !self.paused.is_empty() && self.sinks.iter().all(|sink| self.is_paused(&sink.name))
     }
 
+    /// Replaces the paused sinks while no session is running. Each keeps the figures that the last session reported, except in a
+    /// standby, which has no events.
+    pub fn set_pauses_between_sessions(&mut self, mut pauses: Vec<PausedSink>) {
+        for pause in &mut pauses {
+            if matches!(self.state, State::Standby { .. }) {
+                pause.is_drained = true;
+            } else if let Some(known) = self.paused.iter().find(|known| known.sink == pause.sink) {
+                pause.is_drained = known.is_drained;
+                pause.events = known.events;
+            }
+        }
+        self.paused = pauses;
+    }
+
     pub fn recreated_topics(&self) -> impl Iterator<Item = &String> {
         self.sinks.iter().flat_map(|sink| &sink.recreated_topics)
     }

@@ -21,7 +21,7 @@ use crate::sink::Mailbox;
 use crate::sink::start::{self, StartMode};
 
 impl<B: Backend> Relay<B> {
-    /// Tests the backend, each sink and the schemas before a reload.
+    /// Tests the backend, each sink that is not paused, and the schemas before a reload.
     ///
     /// # Errors
     ///
@@ -31,9 +31,11 @@ impl<B: Backend> Relay<B> {
         self.backend.check_reload(&self.config).await?;
 
         // A probe starts and stops each sink without sending anything. Each sink that fails yields a fault.
-        let faults = start::probe_for_faults(&self.config).await?;
+        let paused = self.pause_channel.paused_names(&self.config.sinks);
+        let faults = start::probe_for_faults(&self.config, &paused).await?;
         if !faults.is_empty() {
-            let known_faults = start::probe_for_faults(running).await?;
+            let paused = self.pause_channel.paused_names(&running.sinks);
+            let known_faults = start::probe_for_faults(running, &paused).await?;
             for fault in faults {
                 if !known_faults.iter().any(|known| known.is_same_as(&fault)) {
                     return Err(fault.failure);
@@ -46,11 +48,17 @@ impl<B: Backend> Relay<B> {
     /// On a reload with several sinks, starts them while the previous relay still delivers. Starting an unreachable sink takes
     /// time, during which the healthy sinks would otherwise get no events. A sink that cannot reach its broker keeps
     /// connecting in the background.
+    ///
+    /// A paused sink is also started now. It was not probed, so only this start can reveal settings that its client rejects.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
-        if self.config.sinks.len() > 1 {
+        if self.config.sinks.len() > 1 || self.has_paused_sink() {
             self.start_sinks(StartMode::ConnectInBackground).await?;
         }
         Ok(())
+    }
+
+    fn has_paused_sink(&self) -> bool {
+        !self.pause_channel.paused_names(&self.config.sinks).is_empty()
     }
 
     /// Takes over the last status of the relay that this one replaces, if that status shows a sink's outage. The outage would
@@ -60,6 +68,9 @@ impl<B: Backend> Relay<B> {
         // even without a broker, so that parking continues.
         self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
+        // Without its pause, the outage of a paused sink would raise an alert.
+        let paused = std::mem::take(&mut previous.paused);
+        self.publisher.update(|status| status.paused = paused);
         // The new relay has not delivered any events yet.
         for sink in &mut previous.sinks {
             sink.delivered = 0;
@@ -105,6 +116,8 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
+        let pauses = self.pause_channel.current().paused_sinks(&self.config.sinks);
+        self.publisher.update(|status| status.set_pauses_between_sessions(pauses));
         self.load_schemas().await?;
 
         // If its only sink cannot start, a relay keeps retrying without opening the stream. That leaves the stream to another instance,
@@ -121,7 +134,7 @@ impl<B: Backend> Relay<B> {
             _ => None,
         };
         let has_single_sink = self.config.sinks.len() == 1;
-        let needs_broker = has_single_sink && startup_failure.is_none();
+        let needs_broker = has_single_sink && startup_failure.is_none() && !self.has_paused_sink();
         let mode =
             if needs_broker { StartMode::RequireBroker } else { StartMode::ConnectInBackground };
         self.start_sinks(mode).await?;

@@ -148,6 +148,7 @@ impl Session<'_, '_> {
             && world.wal.table_read.is_none()
             && world.store.rows.is_empty()
             && world.conditions.degraded == [None; TOPIC_COUNT]
+&& world.is_paused == [false; 2]
             && world.conditions.is_down == [false; 2]
             && !(0..TOPIC_COUNT).any(|topic| world.conditions.rejects_writes_to(topic))
     }

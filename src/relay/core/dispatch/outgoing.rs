@@ -17,8 +17,9 @@
 //! A *circuit breaker* opens when a destination, a Kafka partition or the whole sink keeps failing. `breakers.why_open` then returns
 //! that failure for the affected events. An [`Unsettled`] is a routed event together with its [`Origin`].
 //!
-//! [`reports`] handles the sink's answers, and [`status`] describes the sink to operators.
+//! [`reports`] handles the sink's answers, [`pause`] keeps an operator's pause, and [`status`] describes the sink to operators.
 
+mod pause;
 mod reports;
 mod status;
 
@@ -28,6 +29,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
+use self::pause::ActivePause;
 pub use self::reports::Outcomes;
 use super::batching::{Batching, Load};
 use super::blocked::BlockedDestinations;
@@ -71,6 +73,8 @@ pub struct SinkDispatcher {
     batching: Option<Batching>,
     /// The destinations, or the whole sink, that the sink has reported as accepting no events.
     blocked: BlockedDestinations,
+    /// An operator's pause, during which nothing is handed to the sink.
+    pause: Option<ActivePause>,
     pub breakers: Breakers,
     /// Schedules the deliveries that `order` has released. It is `None` unless the sink makes one request per event.
     slots: Option<RequestSlots>,
@@ -83,6 +87,9 @@ pub struct SinkDispatcher {
     /// The withdrawn deliveries that, according to the sink, never reached the broker. The next reset adds all other
     /// deliveries in flight to `in_doubt`.
     withdrawn: HashSet<DeliveryId>,
+    /// The deliveries that left `order` while in flight, at the end of a session or by a skip. The sink's client may still
+    /// transmit them, so a pause must wait for them.
+    abandoned: HashSet<DeliveryId>,
     /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is unreachable.
     is_evicting: bool,
     rejection_log: LogLimit,
@@ -111,6 +118,8 @@ impl SinkDispatcher {
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
             withdrawn: HashSet::new(),
+            abandoned: HashSet::new(),
+            pause: None,
             index,
             name,
             sink,
@@ -139,6 +148,7 @@ impl SinkDispatcher {
     /// Forgets the events of the previous session, so that they are not sent and reports about them are ignored.
     pub fn begin_session(&mut self) {
         self.record_in_flight_as_in_doubt();
+        self.abandoned.extend(self.order.in_flight_ids());
         self.order.clear();
         self.prune_slots();
     }
@@ -187,15 +197,13 @@ impl SinkDispatcher {
         taken
     }
 
-    /// If the sink is unreachable, removes all unsent events and returns them with the sink's failure. The client is
+    /// If the broker is unreachable, removes all unsent events and returns them with the sink's failure. The client is
     /// told to withdraw the events in flight, which a later call then returns.
     pub fn evict_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
         let failure = self.blocked.sink_failure()?.clone();
         self.sink.withdraw_all();
         self.is_evicting = true;
-        let events = self.order.take_if(now, |_event, _is_lane_closed| true);
-        self.prune_slots();
-        Some((events, failure))
+        Some((self.take_unsent(now), failure))
     }
 
     /// Removes and returns the unsent events whose circuit breaker is open, each with its failure, unless `stays` selects them.
@@ -206,7 +214,7 @@ impl SinkDispatcher {
     ) -> Vec<(Unsettled, Failure)> {
         // Give the free request slots to queued events before the rest are evicted. An event that has not failed yet is
         // the best test of whether its destination has recovered.
-        if !self.is_sink_full {
+        if self.accepts_events() {
             self.fill_slots(now);
         }
 
@@ -246,10 +254,10 @@ impl SinkDispatcher {
         }
     }
 
-    /// If the sink is unreachable and has a retry in flight, withdraws all events from its client. They stay queued here.
+    /// If a retry is in flight to an unreachable broker, withdraws all events from the sink's client. They stay queued here.
     /// Parking calls this when an operator wants to skip events, because it cannot take back a retry that is in flight.
     pub fn withdraw_retries(&mut self) {
-        if self.is_unreachable()
+        if self.blocked.sink_failure().is_some()
             && self.order.is_any_in_flight(|event| event.origin.retry().is_some())
         {
             self.sink.withdraw_all();
@@ -270,6 +278,7 @@ impl SinkDispatcher {
             let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
                 self.in_doubt.add(&delivery.event);
+                self.abandoned.insert(id);
             }
             cancelled.push(delivery.event);
         }
@@ -291,7 +300,7 @@ impl SinkDispatcher {
             matches!(unsettled.origin, Origin::Live { .. } | Origin::Resent { .. })
                 && self.blocked.reason(&destination).is_none()
         };
-        self.order.events().any(is_deliverable)
+        !self.is_paused() && self.order.events().any(is_deliverable)
     }
 
     /// Whether every queued or in-flight event has an open circuit breaker, for its destination or the whole sink. Such
@@ -311,9 +320,14 @@ impl SinkDispatcher {
         self.is_evicting
     }
 
-    /// Whether the sink has reported itself as blocked for all destinations.
+    /// Whether the sink has reported itself as blocked for all destinations. A paused sink counts as unreachable too.
     pub fn is_unreachable(&self) -> bool {
-        self.blocked.sink_failure().is_some()
+        self.is_paused() || self.blocked.sink_failure().is_some()
+    }
+
+    /// Whether events may be offered to the sink's client. Every path to [`Self::enqueue`] must check this.
+    fn accepts_events(&self) -> bool {
+        !self.is_sink_full && !self.is_paused()
     }
 
     pub fn is_connected(&self) -> bool {
@@ -334,9 +348,9 @@ impl SinkDispatcher {
             || open_breakers.any(|(name, _)| name.is_none_or(|name| name == destination))
     }
 
-    /// The failure with which the sink has reported itself, or else one of its destinations, as unavailable.
+    /// The sink's pause, or the failure with which it has reported itself, or else one of its destinations, as unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
-        self.blocked.unavailability()
+        self.pause_failure().or_else(|| self.blocked.unavailability())
     }
 
     /// The lane of the event's Kafka partition, which can fail on its own. It is `None` for other sinks.
@@ -381,11 +395,11 @@ impl SinkDispatcher {
         } else {
             None
         };
-        // A full sink could not use a request slot, so no timer is needed. It reports when it has room again.
-        let slot_due = if self.is_sink_full {
-            None
-        } else {
+        // A full or paused sink could not use a request slot, so no timer is needed. The core runs again when that changes.
+        let slot_due = if self.accepts_events() {
             self.slots.as_ref().and_then(RequestSlots::next_due)
+        } else {
+            None
         };
         let batch_due = self.batching.as_ref().and_then(Batching::next_due);
         [backoff_due, rate_due, slot_due, batch_due].into_iter().flatten().min()
@@ -419,7 +433,7 @@ impl SinkDispatcher {
             }
             None => true,
         };
-        if !batching_allows_sending || self.is_sink_full {
+        if !batching_allows_sending || !self.accepts_events() {
             return;
         }
 

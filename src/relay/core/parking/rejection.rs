@@ -45,7 +45,7 @@ use crate::routing::{DeadLetterCause, RouteIndex, UNMATCHED_CODE, Undeliverable}
 pub(super) enum FailureOrigin {
     /// The broker has rejected this very event, this many times. The number is at least 1.
     OwnAttempts(u32),
-    /// The event was taken back unsent, because its destination or its whole sink is blocked.
+    /// The event was taken back unsent, because its destination or its whole sink is blocked or paused.
     BlockedDestination,
     /// The event was taken back unsent, because a circuit breaker is open.
     OpenBreaker,
@@ -72,6 +72,18 @@ impl Parker {
         failure: Failure,
         failure_origin: FailureOrigin,
     ) {
+        // An unsent event of a paused sink waits for the pause, whatever else is wrong with its destination.
+        let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
+        let pause = cx.pipeline.dispatch.sink_mut(unsettled.event.sink).pause_failure();
+        let (failure, waits_for_pause) = match pause {
+            Some(pause) if !was_attempted => (pause.clone(), true),
+            _ => (failure, false),
+        };
+        if waits_for_pause && matches!(unsettled.origin, Origin::Stored { .. }) {
+            // The event stays in the store, and keeps the record of why it was parked.
+            return self.queues.on_recalled(unsettled.origin, unsettled.place);
+        }
+
         if unsettled.origin == Origin::Probe {
             // The lookahead sent this event only to test its destination, and tries it again unless the event is invalid.
             if !failure.is_caused_by_event() {
@@ -88,7 +100,7 @@ impl Parker {
         cx.pipeline.journal.sample_event(
             &unsettled.event.event,
             &cause.destination,
-            SampledOutcome::Refused,
+            if waits_for_pause { SampledOutcome::Waits } else { SampledOutcome::Refused },
             &cause.failure.to_string(),
         );
         let number = unsettled.origin.number();
@@ -106,10 +118,13 @@ impl Parker {
             &cause,
             failure_origin.counted_attempts(),
         );
+        if waits_for_pause {
+            // A pause must not use up `max_attempts`.
+            rejection.attempts = unsettled.refusal.as_ref().map_or(0, |earlier| earlier.attempts);
+        }
         // Setting `cause.age` gives the key a backoff of its own, which grows with the time since the first failure. A key deserves
         // that only if it has failed itself: either this event was sent and rejected, or the key's last attempted event was, which
         // the circuit breakers remember.
-        let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
         let breakers = &cx.pipeline.dispatch.sink_mut(unsettled.event.sink).breakers;
         let has_key_failed = was_attempted || breakers.has_key_failed(&unsettled.event);
         cause.age = has_key_failed.then(|| convert::time_since(cx, rejection.first_failed_at));

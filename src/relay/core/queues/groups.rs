@@ -16,7 +16,7 @@
 //! `Unknown` if it could be either the event or the destination.
 //!
 //! A *schema wait* is a group whose events match no loaded schema, and briefly wait for newer ones from the registry. That is
-//! routine, so it is not logged.
+//! routine, so it is not logged. Neither is a group that waits for an operator's pause.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -228,7 +228,7 @@ impl FailureGroups {
     /// expired, so that several failures of one retry count once.
     pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else {
-            if cause.is_schema_wait() {
+            if cause.is_schema_wait() || cause.is_pause() {
                 return self.insert(cause, now);
             }
             let Cause { destination, failure, event_id: event, .. } = &cause;
@@ -348,7 +348,9 @@ impl FailureGroups {
             .all
             .extract_if(.., |_, group| group.key_count + group.running_retries == 0)
             .collect();
-        let reportable = resolved.into_iter().filter(|(_, group)| !group.cause.is_schema_wait());
+        let reportable = resolved
+            .into_iter()
+            .filter(|(_, group)| !group.cause.is_schema_wait() && !group.cause.is_pause());
         for (_, group) in reportable.take(MAX_LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
             info!(destination, %failure, was = %failure, "delivery failure resolved");

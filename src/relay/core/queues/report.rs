@@ -164,7 +164,7 @@ impl Queues {
         let causes = self
             .groups
             .failing_causes(sink)
-            .filter(|cause| !cause.failure.is_caused_by_event())
+            .filter(|cause| !cause.failure.is_caused_by_event() && !cause.is_pause())
             .take(MAX_LISTED);
         causes.map(|cause| BlockedDestination::new(Some(cause.destination.clone()), &cause.failure))
     }

@@ -100,6 +100,8 @@ enum KeyReadiness {
     Ready,
     /// The key must wait for earlier events of its own, so other keys may go first.
     AwaitsEarlierEvents,
+    /// An operator has paused the key's sink.
+    Paused,
     /// The key keeps its place in line until the store has answered, or fewer events are in flight.
     Busy,
 }
@@ -113,7 +115,11 @@ impl Queues {
     /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff has ended.
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
         // Plan the size of a turn, by dividing the capacity among the keys of the recovered groups.
-        let recovered_groups = self.groups.all.values().filter(|group| group.has_recovered());
+        let recovered_groups = self
+            .groups
+            .all
+            .values()
+            .filter(|group| group.has_recovered() && !self.is_paused(group.cause.sink));
         let recovered_keys = recovered_groups.map(|group| group.key_count).sum();
         let plan =
             self.capacity.plan_pages(recovered_keys, self.recent_event_size, MAX_EVENTS_PER_LOAD);
@@ -132,7 +138,11 @@ impl Queues {
 
         // Sort the groups that may retry. Those that have failed repeatedly go last. Otherwise the group whose last turn is
         // longest ago goes first, then the one whose backoff ended first, and then the newest, which has the highest ID.
-        let ready = self.groups.all.iter().filter(|(_, group)| group.may_retry(now));
+        let ready = self
+            .groups
+            .all
+            .iter()
+            .filter(|(_, group)| group.may_retry(now) && !self.is_paused(group.cause.sink));
         let mut ready: Vec<_> = ready
             .map(|(id, group)| {
                 let has_failed_repeatedly = group.consecutive_failures > 1;
@@ -313,7 +323,9 @@ impl Queues {
                     self.list_of(id).push_front(id);
                     break;
                 }
-                KeyReadiness::Busy | KeyReadiness::AwaitsEarlierEvents => passed_over.push(id),
+                KeyReadiness::Busy | KeyReadiness::AwaitsEarlierEvents | KeyReadiness::Paused => {
+                    passed_over.push(id);
+                }
             }
         }
         for id in passed_over {
@@ -352,6 +364,9 @@ impl Queues {
     }
 
     fn readiness(&self, id: QueueId, batch: &RetryBatch) -> KeyReadiness {
+        if self.is_paused(id.sink) {
+            return KeyReadiness::Paused;
+        }
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
             // The key has only held events, which cannot be sent while they are being written to the store.
             None => self.held.get(&id).is_some_and(|it| it.writing_count > 0),

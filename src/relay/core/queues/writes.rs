@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::catch_up_limit::CatchUpLimit;
-use super::{BlockedKey, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
+use super::{BlockedKey, Cause, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
@@ -165,10 +165,12 @@ impl Queues {
                 && self.only_awaits_catch_up(*id);
             let is_withheld = (uses_allowance && allowance == 0)
                 || self.stays_in_memory_for_schema_refresh(*id, held, now);
+            // The delay leaves time for a retry, which a paused sink does not get.
+            let is_due = is_overdue || self.is_paused(id.sink);
             let mode = match required {
                 Some(mode) => mode,
                 None if self.store.is_full() => return None,
-                None => self.optional_write(held, flush, is_overdue, is_withheld)?,
+                None => self.optional_write(held, flush, is_due, is_withheld)?,
             };
             Some(PlannedWrite {
                 first_number: first.number,
@@ -397,16 +399,19 @@ impl Queues {
         let Some(key) = self.keys.get(&id) else { return false };
         self.groups.is_catching_up(key.group)
             && !key.backoff.has_failed()
+            && !self.is_paused(id.sink)
             && !self.deferred.contains(&id)
     }
 
-    /// Whether a key waits for an unavailable destination, so that the allowance applies to it. Dead letters are exempt,
+    /// Whether a key waits for an unavailable or paused destination, so that the allowance applies to it. Dead letters are exempt,
     /// because they would hold back the confirmed position if they had to stay in memory.
     fn awaits_recovery(&self, id: QueueId) -> bool {
         // A cause without a sink belongs to an event that has no route, and so no destination that could recover.
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
-        !self.held.get(&id).is_some_and(is_dead_letter_queue)
-            && cause.is_some_and(|cause| cause.sink.is_some() && cause.failure.is_unavailability())
+        let is_unavailable = |cause: &Cause| {
+            self.is_paused(id.sink) || (cause.sink.is_some() && cause.failure.is_unavailability())
+        };
+        !self.held.get(&id).is_some_and(is_dead_letter_queue) && cause.is_some_and(is_unavailable)
     }
 }
 

@@ -78,6 +78,7 @@ impl SinkDispatcher {
     ) {
         let mut reports = std::mem::take(&mut self.report_buffer);
         self.mailbox.take(&mut reports);
+        self.forget_finished_abandoned(&reports);
         let mut has_late_outcome = false;
         for report in reports.drain(..) {
             let key_failed_before = match &report {

@@ -34,6 +34,9 @@ impl SinkDispatcher {
     /// Explains why a working sink slows delivery down, if it does: its broker enforces a quota, its receiver is
     /// overloaded, or it acknowledges too slowly.
     pub fn throttling(&self, now: Instant) -> Option<String> {
+        if self.is_paused() {
+            return None;
+        }
         if let Some(broker_quota) = self.sink.throttling()
             && self.unsettled_count() > 0
             && !self.is_unreachable()
@@ -75,7 +78,8 @@ impl SinkDispatcher {
 
     /// The relay's state, which is blocked or halted, if the whole sink accepts no events. Otherwise returns `None`.
     pub fn state(&self) -> Option<State> {
-        self.blocked.state()
+        // The broker of a paused sink may well be down for maintenance.
+        if self.is_paused() { None } else { self.blocked.state() }
     }
 
     /// The sink's connection, blocked destinations, delivery count and topic changes. Other fields keep their defaults.
@@ -125,7 +129,8 @@ impl SinkDispatcher {
         let Unsettled { event, .. } =
             self.order.events().find(|event| event.origin.number() == Some(number))?;
         let destination = event.destination.name();
-        let reason = self.blocked.reason(&destination);
+        let pause = self.pause_failure().map(ToString::to_string);
+        let reason = pause.or_else(|| self.blocked.reason(&destination));
         Some(OldestUnsettledEvent {
             event: String::from_utf8_lossy(&event.id).into_owned(),
             sink: self.name.clone(),

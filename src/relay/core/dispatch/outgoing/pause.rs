@@ -1,0 +1,100 @@
+//! Keeps an operator's pause of one sink, and tracks whether the sink is *drained*, which means that it has nothing in flight.
+//!
+//! The pause is separate from the sink's own reports, so that a reconnect cannot end it.
+
+use tokio::time::Instant;
+use tracing::info;
+
+use super::SinkDispatcher;
+use crate::primitives::advice::RESUME;
+use crate::primitives::failure::{Failure, FailureScope};
+use crate::relay::core::unsettled::Unsettled;
+use crate::relay::pause::{PAUSED_CODE, PausedSink};
+use crate::sink::Report;
+
+#[derive(Debug)]
+pub(super) struct ActivePause {
+    details: PausedSink,
+    /// Why the sink's events wait. It is transient, so that no route's policy discards them.
+    failure: Failure,
+}
+
+impl SinkDispatcher {
+    /// Pauses the sink, or updates the details of its pause.
+    pub fn pause(&mut self, details: PausedSink) {
+        let sink = &self.name;
+        if !self.is_paused() {
+            let reason = details.reason.as_deref().unwrap_or("");
+            info!(sink, by = details.operator, reason, "sink paused");
+        }
+        let failure = Failure::transient(format!("an operator paused sink `{sink}`"))
+            .code(PAUSED_CODE)
+            .with_scope(FailureScope::Sink)
+            .fix(format!("resume it: `{RESUME} --sink {sink}`"));
+        self.pause = Some(ActivePause { details, failure });
+    }
+
+    /// Ends the pause, and any backoff from before it.
+    pub fn resume(&mut self) {
+        info!(sink = self.name, "sink resumed");
+        self.pause = None;
+        self.end_backoffs();
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// The failure for which the sink's events wait, if it is paused.
+    pub fn pause_failure(&self) -> Option<&Failure> {
+        self.pause.as_ref().map(|pause| &pause.failure)
+    }
+
+    /// Describes the pause, if there is one. Its `events` count only the events from the source that are queued here or in flight.
+    pub fn pause_status(&self) -> Option<PausedSink> {
+        let details = self.pause.as_ref()?.details.clone();
+        let events = self.origins().filter(|origin| origin.number().is_some()).count() as u64;
+        Some(PausedSink { is_drained: self.is_drained(), events, ..details })
+    }
+
+    /// Whether the sink's client has nothing left to transmit, not even from an earlier session.
+    pub fn is_drained(&self) -> bool {
+        self.abandoned.is_empty() && !self.order.is_any_in_flight(|_| true)
+    }
+
+    /// Withdraws the events in flight if their broker is down or hangs. The client would otherwise transmit them as soon as the
+    /// broker returns, in the middle of the pause.
+    pub fn withdraw_stuck_events(&mut self) {
+        if self.is_drained() {
+            return;
+        }
+        if self.blocked.sink_failure().is_some() {
+            self.sink.withdraw_all();
+        } else {
+            self.sink.withdraw_stalled();
+        }
+    }
+
+    /// Removes and returns all events that are not in flight.
+    pub fn take_unsent(&mut self, now: Instant) -> Vec<Unsettled> {
+        let events = self.order.take_if(now, |_event, _is_lane_closed| true);
+        self.prune_slots();
+        events
+    }
+
+    /// Forgets the abandoned deliveries that the sink's client no longer has, according to `reports`.
+    pub(super) fn forget_finished_abandoned(&mut self, reports: &[Report]) {
+        if self.abandoned.is_empty() {
+            return;
+        }
+        for report in reports {
+            match report {
+                Report::Outcome(id, _) => {
+                    self.abandoned.remove(id);
+                }
+                Report::Reset(_) => self.abandoned.clear(),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Tests what becomes of the events of a paused sink.
+//!
+//! `replay` simulates a list of actions, resumes the sinks, ends all faults, and panics if a guarantee is violated or a paused sink
+//! gets an event. `Insert` takes a key, a topic and the kind of event. Topic 0 belongs to Kafka, and topic 2 to RabbitMQ. `Run` lets
+//! the source, the sinks and the store work once, and `Wait(250)` is one tick of the core's timer.
+
+#![allow(clippy::enum_glob_use, reason = "histories are written as the simulation prints them")]
+
+use crate::actions::{Action::*, Broker::*, Kind::*, Setting::*};
+use crate::regressions::replay;
+use crate::source::WAL_BUDGET;
+
+#[test]
+#[rustfmt::skip]
+fn paused_events_are_parked_at_once_and_sent_at_once_after_the_resume() {
+    for setting in [Refused("park"), Refused("drop"), DeadLetterTopic, AttemptLimit] {
+        replay(&[setting], &[
+            Pause(RabbitMq), Insert(0, 2, Valid), Insert(1, 2, Valid), Run, Wait(250), Run, Run,
+            ExpectStored(2), ExpectConfirmed, SavePosition,
+            Crash, Run, Wait(600_000), Run, Wait(600_000), Run, ExpectStored(2), ExpectState("streaming"),
+            Resume(RabbitMq), RunStore, ExpectInFlight(RabbitMq, 2),
+        ]);
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_pause_does_not_count_towards_max_attempts() {
+    replay(&[AttemptLimit], &[
+        Pause(RabbitMq), Insert(0, 2, Poison), Run, Wait(250), Run, Run, Wait(600_000), Run,
+        // The first of two attempts fails.
+        Resume(RabbitMq), RunStore, ExpectInFlight(RabbitMq, 1), Run,
+        Wait(600_000), RunStore, ExpectInFlight(RabbitMq, 1),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_halting_route_blocks_the_relay_only_once_the_window_is_full() {
+    replay(&[Refused("halt"), SmallWindow], &[
+        Pause(RabbitMq), Insert(0, 2, Valid), Run, Wait(60_000), Run, ExpectState("streaming"),
+        Insert(1, 2, Valid), Insert(2, 2, Valid), Insert(3, 2, Valid), Run, Wait(250), Run,
+        ExpectStored(0), ExpectState("blocked"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_dead_letter_waits_for_the_resume() {
+    replay(&[DeadLetterTopic], &[
+        Insert(0, 2, Poison), RunSource, ExpectInFlight(RabbitMq, 1),
+        Pause(RabbitMq), Run, Wait(250), Run, Run, ExpectStored(1),
+        Resume(RabbitMq), RunStore, ExpectInFlight(RabbitMq, 1),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_full_store_blocks_the_relay() {
+    replay(&[SmallStore, SmallWindow], &[
+        Pause(RabbitMq), Insert(0, 2, Valid), Insert(0, 2, Valid), Insert(0, 2, Valid), Run, Wait(250), Run,
+        Insert(1, 2, Valid), Insert(1, 2, Valid), Insert(1, 2, Valid), Insert(1, 2, Valid), Run, Wait(250), Run,
+        ExpectStored(3), ExpectState("blocked"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn events_in_flight_are_withdrawn_if_the_paused_broker_fails() {
+    replay(&[], &[
+        Insert(0, 0, Valid), Run, Wait(250), ExpectInFlight(Kafka, 1),
+        Pause(Kafka), Pause(RabbitMq), Wait(250), ExpectInFlight(Kafka, 1),
+        BrokerDown(Kafka), Reports, Wait(250), ExpectInFlight(Kafka, 0), ExpectState("streaming"),
+        BrokerUp(Kafka), Run, Wait(250), ExpectInFlight(Kafka, 0),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn with_every_sink_paused_only_the_wal_budget_parks_events() {
+    replay(&[], &[
+        Pause(Kafka), Pause(RabbitMq), Insert(0, 2, Valid), Run, Wait(60_000), Run, Wait(60_000), Run, ExpectStored(0),
+        OtherWal(100 * WAL_BUDGET), Wait(250), Run, Run, ExpectStored(1), ExpectConfirmed, ExpectState("streaming"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_stop_does_not_wait_for_paused_events() {
+    // The transaction does not fit into the window, so the relay cannot read it to its end.
+    let transaction = [Insert(0, 2, Valid); 30];
+    // A relay that waited would still be `stopping`. The state `streaming` is that of the next process.
+    let stop = [Pause(Kafka), Pause(RabbitMq), Run, Stop, Run, Wait(250), ExpectState("streaming")];
+    replay(&[SmallWindow], &[&transaction[..], &stop[..]].concat());
+}
