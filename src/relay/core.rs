@@ -84,13 +84,14 @@ use self::shutdown::Drain;
 use self::status::StatusView;
 use self::unconfirmed::{StreamSample, UnconfirmedAge};
 use super::backend::Storage;
+use super::control::RetryTimes;
 use super::pause::PausedSink;
 use super::receipt::ReceiptBatch;
 use super::report::state::State;
 use super::source::{Batch, Health};
 use super::store::{SessionStart, StoreAnswer};
 use crate::config::OnHalt;
-use crate::outbox::Position;
+use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
@@ -204,6 +205,11 @@ impl<'a> Core<'a> {
             }
         }
         self.advance(effects);
+    }
+
+    /// Estimates the next retry of each waiting event at the sorted `places` that is the first of its key.
+    pub fn retry_times(&self, places: &[Place]) -> RetryTimes {
+        self.parker.queues().retry_times(places, self.cx.now)
     }
 
     /// Sets the time at which this instance's ownership of the stream expires. Nothing is sent from then on, because another

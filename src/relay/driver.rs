@@ -186,6 +186,7 @@ impl<'a, S: Source> Driver<'a, S> {
             self.apply_pauses();
         }
         self.step(Input::Tick(health));
+        self.channels.requests.answer_retry_queries(|places| self.core.retry_times(places));
         // The step has published the status, so a command that sees this acknowledgement also finds its change there.
         let drained_revision = self.core.are_paused_sinks_drained().then_some(self.pause_revision);
         self.channels.pause_channel.set_drained_revision(drained_revision);

@@ -39,6 +39,7 @@
 //! | `catch_up` | Measures a *catch-up*, the delivery of stored events after their destination has recovered |
 //! | `catch_up_limit` | Limits how far newer events may fill the store during a catch-up |
 //! | `report` | Describes the waiting events for the status |
+//! | `next_retry` | Estimates when a key is retried, for operators |
 //! | `invariants` | Checks the counters and lists for the simulation |
 //! | `fixture` | Builds queues for unit tests |
 
@@ -59,6 +60,7 @@ mod schema_wait;
 mod catch_up;
 mod catch_up_limit;
 mod report;
+mod next_retry;
 #[cfg(feature = "internals")]
 mod invariants;
 #[cfg(test)]
