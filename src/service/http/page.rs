@@ -202,7 +202,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         catching_up: obstacle.catching_up,
     };
     let link_runbook = |problem: Problem| {
-        let runbook_url = runbooks::url_for(&problem, &status.config.alerts.rules);
+        let runbook_url = runbooks::url_for(&problem);
         LinkedProblem { problem, runbook_url }
     };
     // Omit the gaps that a running backfill is closing.

@@ -1,8 +1,7 @@
 //! Finds the runbook of each problem for the web UI, and serves the runbooks. They are compiled into the binary, so that the
 //! default `runbook_url`, which is a relative path, works as a link on a host without internet access.
 
-use crate::config::AlertRule;
-use crate::service::status::{Problem, ProblemKind};
+use crate::service::status::Problem;
 
 /// The list of all runbooks, for a problem that has none of its own.
 const INDEX_URL: &str = "docs/runbooks/README.md";
@@ -32,9 +31,11 @@ const PAGES: &[(&str, &str)] = embed_pages![
     "parking-full",
     "partition-missing",
     "partitions-changed",
+    "pause-forgotten",
     "position-stuck",
     "publication-gap",
     "publish-errors",
+    "reload-refused",
     "reshard-unfinished",
     "schedule",
     "shard-inactive",
@@ -61,42 +62,15 @@ pub(super) fn text_at(path: &str) -> Option<&'static str> {
     PAGES.iter().find(|(name, _)| *name == requested).map(|(_, text)| *text)
 }
 
-/// Returns the link to a problem's runbook. It comes from the configured `rules`, so that a team's own runbooks are used.
-pub(super) fn url_for(problem: &Problem, rules: &[AlertRule]) -> String {
-    let url_of = |name: &str| rules.iter().find(|rule| rule.name == name)?.runbook_url.clone();
-    rule_about(problem.kind)
-        .and_then(url_of)
-        .or_else(|| problem.alerts.iter().map(String::as_str).find_map(url_of))
-        .unwrap_or_else(|| INDEX_URL.to_owned())
-}
-
-/// Returns the name of the default rule whose runbook covers this kind of problem, even before the rule fires.
-fn rule_about(kind: ProblemKind) -> Option<&'static str> {
-    Some(match kind {
-        ProblemKind::SlotLost => "PgoutboxWalStatusUnreserved",
-        ProblemKind::Halted => "PgoutboxHalted",
-        ProblemKind::SourceUnreachable => "PgoutboxMonitorDown",
-        ProblemKind::SinkDown => "PgoutboxBrokerUnreachable",
-        ProblemKind::Blocked => "PgoutboxBrokerBlocked",
-        ProblemKind::NotStreaming => "PgoutboxNoRelayActive",
-        ProblemKind::ShardStopped => "PgoutboxShardInactive",
-        ProblemKind::Gap | ProblemKind::Backfill => "PgoutboxTableGap",
-        ProblemKind::UnaccountedRows => "PgoutboxUnaccountedRows",
-        ProblemKind::UnreadRows => "PgoutboxUnreadBuckets",
-        ProblemKind::Parked | ProblemKind::MissingColumn | ProblemKind::CatchUp => "PgoutboxParked",
-        ProblemKind::IncompleteKeys => "PgoutboxIncompleteKeys",
-        ProblemKind::TopicRecreated => "PgoutboxTopicRecreated",
-        ProblemKind::ScheduleFailed => "PgoutboxScheduleFailed",
-        ProblemKind::ScheduleOverdue => "PgoutboxScheduleOverdue",
-        ProblemKind::Resharding => "PgoutboxReshardUnfinished",
-        ProblemKind::Throttled => "PgoutboxBacklog",
-        _ => return None,
-    })
+/// Returns the link to a problem's runbook, or else to the list of all runbooks.
+pub(super) fn url_for(problem: &Problem) -> String {
+    problem.runbook.as_deref().unwrap_or(INDEX_URL).to_owned()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::AlertRule;
 
     #[test]
     fn the_runbook_of_every_default_rule_is_served() {
