@@ -26,6 +26,10 @@ async fn routes_match_the_list(server: Server) {
         paths.insert(path.to_owned());
     }
 
+    // A POST to `/reload` replaces the relay, which could disturb later requests, so that path comes last.
+    let mut paths = Vec::from_iter(paths);
+    paths.sort_by_key(|path| path == "/reload");
+
     let mut observed = Entries::new();
     for path in paths {
         // A POST needs a valid body. `"refresh"` is harmless: it only asks the relay to store the events that it holds in memory.
@@ -49,5 +53,7 @@ async fn is_served(port: u16, route: &str, body: &str) -> bool {
     let mut status = [0; "HTTP/1.0 200".len()];
     stream.read_exact(&mut status).await.unwrap();
     // A route that expects another body, such as `POST /pause`, refuses this one with 400. An unknown route returns 405.
-    status.ends_with(b"200") || (route.starts_with("POST") && status.ends_with(b"400"))
+    status.ends_with(b"200")
+        || status.ends_with(b"202")
+        || (route.starts_with("POST") && status.ends_with(b"400"))
 }
