@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup writable-prefix
+.PHONY: help example test-frameworks check-examples check-web-ui check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -71,6 +71,9 @@ check-setup: ## Test the scripts that prepare a host
 
 check-examples: ## Run the linters and type checkers on examples/
 	@dev/examples check
+
+check-web-ui: ## Run ESLint and tsc on the web UI's console scripts
+	@dev/check-web-ui
 
 check-release: ## Lint the workflows, and test the release script without publishing
 	dev/tool actionlint .github/workflows/*.yml

@@ -47,7 +47,7 @@ struct PageData {
     last: u64,
     /// The relay's condition in one sentence, for the top of the page.
     headline: Headline,
-    problems: Vec<LinkedProblem>,
+    problems: Vec<Problem>,
     /// The alerts that are firing.
     alerts: Vec<AlertStatus>,
     backfill: Option<BackfillProgress>,
@@ -81,14 +81,6 @@ struct PageData {
     check: CheckReport,
     /// The statistics of the last hour, if the query has the parameter `hour`.
     hour: Option<Vec<HourPoint>>,
-}
-
-/// A problem with the link to its runbook.
-#[derive(Serialize)]
-struct LinkedProblem {
-    #[serde(flatten)]
-    problem: Problem,
-    runbook_url: String,
 }
 
 /// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events to retry or skip.
@@ -201,10 +193,6 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         code: obstacle.code.clone(),
         catching_up: obstacle.catching_up,
     };
-    let link_runbook = |problem: Problem| {
-        let runbook_url = runbooks::url_for(&problem);
-        LinkedProblem { problem, runbook_url }
-    };
     // Omit the gaps that a running backfill is closing.
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
     let shard = status.config.source.sharding().own_shard;
@@ -234,7 +222,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         backfill: snapshot.monitor.backfill,
         shard: (shard_count > 1).then_some(shard.index),
         shards: if is_monitor_failing { None } else { snapshot.monitor.shards },
-        problems: snapshot.problems.into_iter().map(link_runbook).collect(),
+        problems: snapshot.problems,
         alerts: snapshot.alerts,
         sinks: snapshot.relay.sinks,
         paused: snapshot.relay.paused,

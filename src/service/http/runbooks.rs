@@ -1,10 +1,5 @@
-//! Finds the runbook of each problem for the web UI, and serves the runbooks. They are compiled into the binary, so that the
-//! default `runbook_url`, which is a relative path, works as a link on a host without internet access.
-
-use crate::service::status::Problem;
-
-/// The list of all runbooks, for a problem that has none of its own.
-const INDEX_URL: &str = "docs/runbooks/README.md";
+//! Serves the runbooks to which the web UI links. They are compiled into the binary, so that the default `runbook_url`, which is a
+//! relative path, works as a link on a host without internet access.
 
 /// Pairs each name with the text of that page in `docs/runbooks`.
 macro_rules! embed_pages {
@@ -32,9 +27,11 @@ const PAGES: &[(&str, &str)] = embed_pages![
     "partition-missing",
     "partitions-changed",
     "pause-forgotten",
+    "pause-forgotten",
     "position-stuck",
     "publication-gap",
     "publish-errors",
+    "reload-refused",
     "reload-refused",
     "reshard-unfinished",
     "schedule",
@@ -62,14 +59,10 @@ pub(super) fn text_at(path: &str) -> Option<&'static str> {
     PAGES.iter().find(|(name, _)| *name == requested).map(|(_, text)| *text)
 }
 
-/// Returns the link to a problem's runbook, or else to the list of all runbooks.
-pub(super) fn url_for(problem: &Problem) -> String {
-    problem.runbook.as_deref().unwrap_or(INDEX_URL).to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::AlertRule;
     use crate::config::AlertRule;
 
     #[test]

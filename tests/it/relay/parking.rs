@@ -9,6 +9,7 @@ mod destinations;
 mod routes;
 mod commands;
 mod web_ui;
+mod console;
 mod summary;
 mod limits;
 mod brokers;

@@ -17,6 +17,12 @@ use super::services::chromium;
 use super::{wait_while_progressing, with_stall_timeout};
 use crate::common::process::{Process, run};
 
+/// An element that this many presses of the Tab key do not reach counts as unreachable by keyboard.
+const MAX_TAB_PRESSES: usize = 200;
+
+/// The DevTools protocol's bit for the Shift key.
+const SHIFT_MODIFIER: u8 = 8;
+
 /// A browser with one page. Dropping it kills the browser.
 pub(crate) struct Browser {
     /// The pipe from which the browser reads commands.
@@ -156,6 +162,48 @@ impl Browser {
     /// Types into the field that has the focus.
     pub(crate) async fn type_text(&mut self, text: &str) {
         self.call("Input.insertText", json!({"text": text})).await;
+    }
+
+    /// Waits until the element exists, and moves the focus to it with Tab or Shift+Tab.
+    pub(crate) async fn tab_to(&mut self, selector: &str) {
+        self.wait_for(selector, &[]).await;
+        let locate_target = format!(
+            "(() => {{
+               const target = document.querySelector({});
+               if (target === document.activeElement) return 'focused';
+               const position = document.activeElement.compareDocumentPosition(target);
+               return position & Node.DOCUMENT_POSITION_PRECEDING ? 'before' : 'after';
+             }})()",
+            json!(selector)
+        );
+        for _ in 0..MAX_TAB_PRESSES {
+            let modifiers = match self.evaluate(&locate_target).await.as_str() {
+                Some("focused") => return,
+                Some("before") => SHIFT_MODIFIER,
+                _ => 0,
+            };
+            self.press(json!({"key": "Tab", "windowsVirtualKeyCode": 9, "modifiers": modifiers}))
+                .await;
+        }
+        panic!("the Tab key does not reach `{selector}`");
+    }
+
+    /// Uses a button with the keyboard alone.
+    pub(crate) async fn activate(&mut self, selector: &str) {
+        self.tab_to(selector).await;
+        self.press_enter().await;
+    }
+
+    pub(crate) async fn press_enter(&mut self) {
+        self.press(json!({"key": "Enter", "windowsVirtualKeyCode": 13, "text": "\r"})).await;
+    }
+
+    /// Presses and releases the key that these parameters of `Input.dispatchKeyEvent` describe.
+    async fn press(&mut self, mut key: Value) {
+        for event_type in ["keyDown", "keyUp"] {
+            key["type"] = event_type.into();
+            self.call("Input.dispatchKeyEvent", key.clone()).await;
+        }
     }
 
     /// Sets the window's size.

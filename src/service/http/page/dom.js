@@ -21,7 +21,7 @@ export function show(element, data, children) {
   element.shown = key;
   const focused = element.contains(document.activeElement) && document.activeElement.dataset.key;
   element.replaceChildren(...children());
-  if (focused) find(`[data-key="${CSS.escape(focused)}"]`, element)?.focus();
+  if (focused) find(`[data-key="${CSS.escape(focused)}"]`, element)?.focus({ preventScroll: true });
 }
 
 // Text between backticks is code. The relay writes commands so that they contain no backtick.

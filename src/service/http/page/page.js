@@ -1,6 +1,9 @@
 // Asks the relay once a second, while the page can be seen, and shows what it says.
 
 import { chart } from "./chart.js";
+import { ask } from "./console/api.js";
+import { displayConsole } from "./console/main.js";
+import { PAUSED_CODE, activityText, currentError, sinkState, verdict, withoutRepetition } from "./console/summary.js";
 import { bytes, clock, duration, find, fix, make, prose, rate, show, toned, write } from "./dom.js";
 import { displayAlerts, displayProblems, displayShards } from "./problems.js";
 
@@ -24,16 +27,6 @@ let paused = null;
 let timer = null;
 
 // Asking
-
-async function ask(path, request) {
-  const token = sessionStorage.getItem("token");
-  const headers = { "Content-Type": "application/json", ...(token && { Authorization: `Bearer ${token}` }) };
-  const body = request && JSON.stringify(request);
-  const answer = await fetch(path, { method: request ? "POST" : "GET", headers, body, signal: AbortSignal.timeout(12_000) });
-  const said = await answer.json();
-  if (answer.ok) return said;
-  throw Object.assign(new Error(said.error), { fix: said.fix, needsToken: answer.status === 401 });
-}
 
 async function look() {
   clearTimeout(timer);
@@ -102,7 +95,7 @@ function display(said) {
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
   for (const part of [find("#room"), charts[0].figure, find("#trace")]) part.hidden = Boolean(said.group);
-  displayHeadline(said.headline, said.now);
+  displayHeadline(said.headline, said.now, verdict(said));
   displayProblems(said);
   displayAlerts(said);
   displayShards(said);
@@ -111,17 +104,18 @@ function display(said) {
   displaySinks(said);
   displayEvents(said.events);
   displayParked(said);
+  displayConsole(said);
   displayCheck(said.check);
   happened = [...said.happened.reverse(), ...happened].slice(0, MOST_ROWS);
-  show(find("#happened ol"), happened, () =>
-    happened.map((it) => toned(it.tone, make("time", { datetime: it.at }, clock(it.at)), make("span", {}, ...prose(it.text)))));
+  show(find("#happened ol"), [happened, said.alerts.map((it) => it.name)], () =>
+    happened.map((it) => toned(it.tone, make("time", { datetime: it.at }, clock(it.at)), make("span", {}, ...prose(activityText(it.text, said))))));
   if (said.hour) charts.forEach((it) => it.show(said.hour));
 }
 
-function displayHeadline({ state, tone, text, fix: toType, since }, now) {
+function displayHeadline({ state, tone, text, fix: toType, since }, now, flow) {
   find("#now").dataset.tone = tone;
-  find("#state b").textContent = state;
-  find("#since").textContent = `since ${clock(since)}, for ${duration((Date.parse(now) - Date.parse(since)) / 1000)}`;
+  find("#state b").textContent = flow;
+  find("#since").textContent = `${state} since ${clock(since)}, for ${duration((Date.parse(now) - Date.parse(since)) / 1000)}`;
   write(find("#sentence"), text);
   find("#sentence").classList.toggle("long", text.length > 90);
   displayFix(toType);
@@ -180,35 +174,34 @@ function displayPosition({ lines, room, unsettled_events: unsettled }) {
 // As `Destination::label`.
 const destinationLabel = (name) => name.replace(/, routing key $/, "");
 
-function displaySinks({ sinks, traffic, now }) {
+function displaySinks(said) {
+  const { sinks, traffic, now } = said;
   const age = (time) => (time ? duration((Date.parse(now) - Date.parse(time)) / 1000) : "–");
   const row = (kind, name, tone, it, error) => {
     const cells = [["Rate", it ? rate(it.rate) : "–"], ["Waiting", it?.waiting ?? "–"], ["Oldest", age(it?.oldest)],
-      ["p99", it?.p99 == null ? "–" : duration(it.p99)], ["Last error", error ?? "none"]];
+      ["p99", it?.p99 == null ? "–" : duration(it.p99)], ["Current error", currentError(it, error, said)]];
     return make("tr", { role: "row", class: kind },
       make("th", { role: "rowheader", scope: "row", "data-tone": tone }, ...name),
       ...cells.map(([label, text]) => make("td", { role: "cell", "data-label": label }, ...prose(`${text}`))));
   };
-  const errorOf = (it) => it?.last_error && `${clock(it.last_error.at)} ${it.last_error.text}`;
-  show(find("#sinks tbody"), [sinks, traffic], () =>
+  show(find("#sinks tbody"), [sinks, traffic, said.paused, said.parked, traffic.map((it) => currentError(it, undefined, said))], () =>
     sinks.flatMap((sink) => {
       const own = traffic.filter((it) => it.sink === sink.name);
       const whole = sink.blocked.find((it) => it.destination === null);
       const isOpen = (destination) => sink.open_breakers?.some((it) => it.destination === destination);
       const label = (destination) => destinationLabel(destination) + (isOpen(destination) ? " (circuit breaker open)" : "");
-      const working = isOpen(null) ? ["warning", "circuit breaker open"] : sink.throttled ? ["warning", "throttled"] : ["good", "connected"];
-      const state = !sink.connected ? ["bad", "not connected"] : whole ? ["bad", "blocked"] : working;
-      const name = [make("span", { class: "mark", "aria-hidden": "true" }), make("b", {}, sink.name), ` ${state[1]}`];
+      const state = sinkState(sink, said);
+      const name = [make("span", { class: "mark", "aria-hidden": "true" }), make("b", {}, sink.name), ` ${state.text}`];
       const rows = own.filter((it) => it.destination !== null).map((it) => {
         const blocked = sink.blocked.find((other) => other.destination === it.destination);
         const mark = make("span", { class: "mark", "aria-hidden": "true" });
-        return row("destination", [mark, label(it.destination)], blocked ? "warning" : "plain", it, blocked?.reason ?? errorOf(it));
+        return row("destination", [mark, label(it.destination)], blocked ? "warning" : "plain", it, blocked?.reason);
       });
       const listed = new Set(own.map((it) => it.destination));
       const others = sink.blocked.filter((it) => it.destination !== null && !listed.has(it.destination)).slice(0, 20);
       const silent = others.map((it) => row("destination", [make("span", { class: "mark" }), label(it.destination)], "warning", null, it.reason));
       const sum = own.find((it) => it.destination === null);
-      return [row("sink", name, state[0], sum, whole?.reason ?? errorOf(sum)), ...rows, ...silent];
+      return [row("sink", name, state.tone, sum, whole?.reason), ...rows, ...silent];
     }));
 }
 
@@ -260,7 +253,9 @@ async function parkedFacts({ event, text }) {
   ]).filter(([, value]) => value);
 }
 
-function displayParked({ parked, more_parked: more, gaps }) {
+function displayParked(said) {
+  const { more_parked: more, gaps } = said;
+  const parked = said.parked.map((it) => ({ ...it, brief: withoutRepetition(it, said) }));
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
     () => ask("parked", { retry: { cause: it.code, ...(it.destination && { to: it.destination }) } }));
@@ -271,11 +266,13 @@ function displayParked({ parked, more_parked: more, gaps }) {
     make("button", { type: "button", "data-key": `${what} ${it.event}`, onclick: () => act(it).then(look) }, text);
   // While events are parked, the causes directly follow the headline and any gaps.
   const above = find(!parked.length ? "#events" : gaps.length > 1 ? "#gaps" : "#now");
+  const focused = document.activeElement;
   if (above.nextElementSibling !== find("#parked")) above.after(find("#parked"));
+  if (focused !== document.activeElement) focused.focus({ preventScroll: true });
   show(find("#parked ul"), [parked, more], () => [
     ...(parked.length ? [] : [make("li", { class: "note" }, "Nothing is parked")]),
-    ...parked.map((it) => toned("warning", make("div", {}, make("p", {}, ...prose(it.text)), make("div", { class: "fix" }, ...fix(it.fix)),
-      make("div", { class: "tools" }, button(it, "retry", "Retry", retry), button(it, "skip", "Skip first event…", skip))))),
+    ...parked.map((it) => toned("warning", make("div", {}, make("p", {}, ...prose(it.brief.text)), make("div", { class: "fix" }, ...fix(it.brief.fix)),
+      it.code === PAUSED_CODE ? null : make("div", { class: "tools" }, button(it, "retry", "Retry", retry), button(it, "skip", "Skip first event…", skip))))),
     ...(more ? [make("li", { class: "note" }, `and ${more} more causes`)] : []),
   ]);
 }
@@ -305,7 +302,7 @@ find("#check button").addEventListener("click", async () => {
 find("#pause").addEventListener("click", (event) => {
   paused = paused ? null : events;
   event.target.setAttribute("aria-pressed", Boolean(paused));
-  event.target.textContent = paused ? "Resume" : "Pause";
+  event.target.textContent = paused ? "Unfreeze" : "Freeze";
   displayEvents([]);
 });
 find("#filter").addEventListener("input", () => displayTrace([]));

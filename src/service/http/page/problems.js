@@ -1,5 +1,6 @@
 // The current problems, the firing alerts and the set of shards.
 
+import { runbookLink } from "./console/render.js";
 import { clock, find, fix, make, prose, show, toned } from "./dom.js";
 
 const TONES = { critical: "bad", warning: "warning", info: "plain" };
@@ -8,12 +9,12 @@ const note = (label, text) => (text ? make("p", { class: "note" }, `${label}: `,
 
 const effect = (it) => make("p", { class: "effect" }, ...prose(`${it.effect} (since ${clock(it.since)})`));
 
-const details = (it) => [note("Detail", it.detail), note("Alerts", it.alerts.join(", "))];
+const details = (it) => [note("Detail", it.detail), make("p", {}, runbookLink(it.runbook ?? "docs/runbooks/README.md", "Open the runbook"))];
 
 // The headline has the cause and the fix of the worst problem.
 export function displayProblems({ problems: [worst, ...others], backfill }) {
   show(find("#effect"), [worst?.effect, worst?.since], () => (worst ? [effect(worst)] : []));
-  show(find("#detail"), [worst?.detail, worst?.alerts], () => (worst ? details(worst) : []));
+  show(find("#detail"), [worst?.detail, worst?.runbook], () => (worst ? details(worst) : []));
   const bar = find("#now progress");
   bar.hidden = worst?.kind !== "backfill" || !backfill.rows_total;
   if (!bar.hidden) bar.value = backfill.rows_done / backfill.rows_total;
@@ -24,9 +25,9 @@ export function displayProblems({ problems: [worst, ...others], backfill }) {
 export function displayAlerts({ alerts }) {
   find("#alerts").hidden = !alerts.length;
   const rank = (it) => Object.keys(TONES).indexOf(it.severity);
-  const rows = [...alerts].sort((a, b) => rank(a) - rank(b)).map((it) => [it.severity, it.name, it.since, `${it.metric} ${it.rule}`]);
-  show(find("#alerts ul"), rows, () => rows.map(([severity, name, since, rule]) => toned(TONES[severity],
-    make("div", {}, make("b", {}, name), " ", make("span", { class: "note" }, `${severity} since ${clock(since)}: ${rule}`)))));
+  const rows = [...alerts].sort((a, b) => rank(a) - rank(b)).map((it) => [it.severity, it.name, it.since, `${it.metric} ${it.rule}`, it.runbook_url]);
+  show(find("#alerts ul"), rows, () => rows.map(([severity, name, since, rule, runbook]) => toned(TONES[severity],
+    make("div", {}, make("b", {}, runbookLink(runbook, name)), " ", make("span", { class: "note" }, `${severity} since ${clock(since)}: ${rule}`)))));
 }
 
 export function displayShards({ shard, shards }) {

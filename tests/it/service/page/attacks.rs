@@ -5,7 +5,7 @@
 //! event number. `parked_numbers` returns the numbers of the events in `pgoutbox.parked` that have the given state.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{set_up_outbox, web_ui_url};
 use crate::support::{Browser, Relay, Settings};
@@ -90,6 +90,64 @@ async fn cross_site_requests_can_neither_read_nor_change_anything() {
         );
     }
     assert_eq!(database.parked_numbers("parked").await, [1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_of_another_site_triggers_no_action() {
+    let (database, settings) = set_up_outbox("other_site").await;
+    let _relay = Relay::streaming(&settings).await;
+    database.insert("invoice", "a", 1).await;
+    database.wait_parked([1]).await;
+    let mut browser = Browser::start().await;
+    browser.open(&serve_other_site().await).await;
+    browser.wait_for("body", &["another site"]).await;
+
+    let relay_url = web_ui_url(&settings);
+    for (path, body) in [
+        ("resume", "{}"),
+        ("pause", r#"{"reason": "another site"}"#),
+        ("resend", r#"{"all": true}"#),
+        ("resend/cancel", "{}"),
+        ("reload", "{}"),
+        ("parked", SKIP_ALL),
+    ] {
+        // The browser withholds a `cors` request, which the relay does not permit. It sends a `no-cors` one, and hides the response.
+        let post_in_both_modes = format!(
+            "Promise.allSettled(['cors', 'no-cors'].map((mode) => fetch('{relay_url}{path}',
+               {{mode, method: 'POST', headers: {{'Content-Type': 'application/json'}}, body: '{body}'}})))
+             .then(([cors]) => cors.status)"
+        );
+        assert_eq!(browser.evaluate(&post_in_both_modes).await, "rejected", "{path}");
+
+        let headers = [LOCAL_HOST, JSON_CONTENT_TYPE, "Sec-Fetch-Site: cross-site"];
+        let response = send(&settings, &format!("POST /{path}"), &headers, body).await;
+        assert!(response.starts_with("HTTP/1.1 403"), "{path}: {response}");
+    }
+
+    assert_eq!(database.parked_numbers("parked").await, [1]);
+    let count_pauses = "SELECT count(*) FROM pgoutbox.relay r WHERE r::text LIKE '%another site%'";
+    assert_eq!(database.sql().value(count_pauses).await, "0");
+    let resend = send(&settings, "GET /resend", &[LOCAL_HOST], "").await;
+    assert!(resend.contains(r#""request":null"#), "{resend}");
+}
+
+/// Serves a page on a loopback port until the test ends, and returns its URL.
+async fn serve_other_site() -> String {
+    const RESPONSE: &[u8] =
+        b"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\nContent-Length: 12\r\n\r\nanother site";
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                // Respond once the request begins, and then read the rest, because unread data would reset the connection.
+                stream.read_u8().await?;
+                stream.write_all(RESPONSE).await?;
+                stream.read_to_end(&mut Vec::new()).await
+            });
+        }
+    });
+    url
 }
 
 /// If `http.token` is set, even reading requires it. The user enters it once, and it then also authorizes changes.

@@ -1,0 +1,27 @@
+// Updates the operator's console, which is the part of the web UI that acts on the relay. The page calls it after each poll.
+
+import { find } from "../dom.js";
+import { displayFlow } from "./flow.js";
+import { displayParkedKeys } from "./parked.js";
+import { counted } from "./render.js";
+import { displayResend } from "./resend.js";
+
+/** @import { Page } from "./types.js" */
+
+/** @param {Page} page */
+export function displayConsole(page) {
+  displayFlow(page);
+  displayParkedKeys(page);
+  displayResend(page);
+  displayBacklogWarning(page);
+}
+
+/**
+ * Warns above the latest events, which look healthy during an outage because queued events are not among them.
+ * @param {Page} page
+ */
+function displayBacklogWarning({ undelivered_events: undelivered, problems }) {
+  const warning = find("#backlog");
+  warning.hidden = !undelivered || !problems.length;
+  warning.textContent = `Not delivered yet: ${counted(undelivered, "event")}. This list omits events that are queued for a sink.`;
+}

@@ -1,0 +1,183 @@
+// Lists the parked events by key, one page at a time. An open key shows its events, which the operator can retry or skip.
+
+import { bytes, find, make, prose } from "../dom.js";
+import { ask, describeError } from "./api.js";
+import { confirmAction, textField } from "./dialog.js";
+import { announce, button, counted, dateAndTime, factList, patch } from "./render.js";
+import { PAUSED_CODE, isFailing } from "./summary.js";
+
+/** @import { Page, ParkedEvent, ParkedKey } from "./types.js" */
+
+/**
+ * The cursor of each page after the first, up to the current one.
+ * @typedef {string[]} Cursors
+ */
+/** @typedef {{keys: ParkedKey[], next: string | null}} KeyPage */
+/** @typedef {{events: ParkedEvent[], next: string | null}} EventPage */
+
+/** Each request opens a database connection, so the list is read less often than the rest of the page. */
+const RELOAD_INTERVAL_MS = 3000;
+const PAGE_SIZE = 10;
+const MAX_KEYS_IN_HEADLINE = 3;
+
+/** @type {Cursors} */
+const keyCursors = [];
+/** @type {{queue: string, cursors: Cursors} | null} */
+let openKey = null;
+/** Numbers the loads, so that a slow one cannot overwrite a later one. */
+let latestLoad = 0;
+/** @type {number | null} When to read the list again, or null while it is being read. */
+let reloadAt = 0;
+
+/** @param {Page} page */
+export function displayParkedKeys(page) {
+  const isHeadlineAboutKeys = ["parked", "halted", "blocked"].includes(page.problems[0]?.kind);
+  find("#stuck").hidden = !isHeadlineAboutKeys || !page.parked.some(isFailing);
+
+  if (!page.parked.length) clear();
+  else if (reloadAt !== null && Date.now() >= reloadAt) load();
+}
+
+function clear() {
+  latestLoad += 1;
+  reloadAt = 0;
+  keyCursors.length = 0;
+  openKey = null;
+  for (const selector of ["#parked-keys", "#parked-error", "#stuck"]) patch(find(selector), []);
+}
+
+async function load() {
+  latestLoad += 1;
+  const thisLoad = latestLoad;
+  reloadAt = null;
+  try {
+    /** @type {KeyPage} */
+    const keys = await ask(`parked/keys?${pageQuery(keyCursors)}`);
+    /** @type {EventPage | null} */
+    const events = openKey && (await ask(`parked/events?queue=${encodeURIComponent(openKey.queue)}&${pageQuery(openKey.cursors)}`));
+    if (thisLoad === latestLoad) display(keys, events);
+  } catch (error) {
+    if (thisLoad === latestLoad) find("#parked-error").replaceChildren(...prose(`Cannot read the keys: ${describeError(error)}`));
+  }
+  if (thisLoad === latestLoad) reloadAt = Date.now() + RELOAD_INTERVAL_MS;
+}
+
+/** @param {Cursors} cursors */
+function pageQuery(cursors) {
+  const after = cursors.at(-1);
+  return after === undefined ? `limit=${PAGE_SIZE}` : `limit=${PAGE_SIZE}&after=${encodeURIComponent(after)}`;
+}
+
+/**
+ * @param {KeyPage} keyPage
+ * @param {EventPage | null} openEvents
+ */
+function display({ keys, next }, openEvents) {
+  patch(find("#parked-error"), []);
+  patch(find("#parked-keys"), [...keys.map((key) => keyRow(key, openEvents)), pager("keys", keyCursors, next)]);
+
+  const stuckKeys = keys.filter(({ key, first }) => key !== null && first.code !== PAUSED_CODE);
+  const names = stuckKeys.slice(0, MAX_KEYS_IN_HEADLINE).map(({ key }) => key);
+  const hasMore = stuckKeys.length > names.length || next !== null || keyCursors.length > 0;
+  const link = make("a", { href: "#parked" }, names.join(", ") + (hasMore ? " and more" : ""));
+  patch(find("#stuck"), names.length ? [make("b", {}, "Stuck: "), link] : []);
+}
+
+/**
+ * @param {ParkedKey} parkedKey
+ * @param {EventPage | null} openEvents
+ */
+function keyRow({ key, queue, events, first }, openEvents) {
+  const isOpen = openKey?.queue === queue;
+  const toggle = () => {
+    openKey = isOpen ? null : { queue, cursors: [] };
+    load();
+  };
+  const summary = [counted(events, "event"), first.event_type, first.destination, `since ${dateAndTime(first.committed_at)}`];
+  const row = make("div", { class: "key", "data-key": `key ${queue}` },
+    button("open", key ?? "(no key)", toggle, { "aria-expanded": String(isOpen) }), " ",
+    make("span", { class: "note" }, summary.filter(Boolean).join(" · ")));
+  if (isOpen && openKey && openEvents) {
+    row.append(...openEvents.events.map(eventRow), pager("events", openKey.cursors, openEvents.next));
+  }
+  return row;
+}
+
+/** @param {ParkedEvent} event */
+function eventRow(event) {
+  const row = make("article", { "data-key": `event ${event.id}` }, make("b", {}, event.event_type), " ", make("code", {}, event.id));
+  if (event.reason === null || event.code === PAUSED_CODE) {
+    row.append(make("p", { class: "note" }, event.code === PAUSED_CODE ? "Waits because of a pause" : "Waits for its turn"));
+    return row;
+  }
+
+  const lastAttempt = event.last_tried_at ? `, most recently ${dateAndTime(event.last_tried_at)}` : "";
+  const facts = factList({
+    State: event.fate,
+    Error: event.reason,
+    Attempts: `${event.attempts}${lastAttempt}`,
+    "Next retry": event.next_retry_at ? dateAndTime(event.next_retry_at) : "not scheduled",
+    Size: bytes(event.bytes),
+  });
+  const retryButton = button("event-retry", "Retry now", () => retry(event));
+  const skipButton = button("event-skip", "Skip…", () => askToSkip(event));
+  row.append(facts, make("div", { class: "tools" }, retryButton, skipButton));
+  return row;
+}
+
+/**
+ * Returns the buttons that turn a list's pages by changing `cursors`.
+ * @param {string} noun
+ * @param {Cursors} cursors
+ * @param {string | null} next The cursor of the next page, if there is one.
+ */
+function pager(noun, cursors, next) {
+  const goBack = () => {
+    cursors.pop();
+    load();
+  };
+  const goForward = () => {
+    if (next !== null && cursors.at(-1) !== next) cursors.push(next);
+    load();
+  };
+  return make("div", { class: "tools", "data-key": "pager" },
+    cursors.length ? button("previous", `Previous ${noun}`, goBack) : null,
+    next === null ? null : button("next", `Next ${noun}`, goForward));
+}
+
+/**
+ * Selects exactly this event. An ID is unique only within its table.
+ * @param {ParkedEvent} event
+ */
+function filterFor({ id, schema, table }) {
+  return { ids: [id], table: schema ? `${schema}.${table}` : table };
+}
+
+/** @param {ParkedEvent} event */
+async function retry(event) {
+  try {
+    /** @type {{events: number}} */
+    const { events } = await ask("parked", { retry: filterFor(event) });
+    announce(`Asked the relay to retry ${counted(events, "event")}.`);
+    load();
+  } catch (error) {
+    announce(describeError(error));
+  }
+}
+
+/** @param {ParkedEvent} event */
+function askToSkip(event) {
+  const filter = filterFor(event);
+  const content = [
+    make("p", {}, "It will not be sent. Later events with the same key will be delivered without it."),
+    factList({ Event: event.id, Type: event.event_type, Key: event.key, Table: filter.table, Destination: event.destination }),
+    textField("Reason", { name: "reason", required: "" }),
+  ];
+  confirmAction({ title: "Skip this event?", content, confirmLabel: "Skip event" }, async ({ reason }) => {
+    /** @type {{events: number, in_doubt?: number}} */
+    const answer = await ask("parked", { skip: { filter, reason, by: "" } });
+    const warnings = answer.in_doubt ? ["An earlier attempt may have reached the broker, so consumers may still receive it."] : [];
+    announce(`Skipped ${counted(answer.events, "event")}.`, ...warnings);
+    load();
+  });
+}

@@ -1,0 +1,143 @@
+// Plans, starts, watches and cancels a resend. Nothing is sent before the operator has seen the plan.
+
+import { find, make, prose } from "../dom.js";
+import { ask, describeError } from "./api.js";
+import { confirmAction, onSubmit } from "./dialog.js";
+import { announce, button, counted, dateAndTime, factList, patch } from "./render.js";
+
+/** @import { Page, ResendPlan, ResendProgress, ResendStatus } from "./types.js" */
+
+const ACTIVE_POLL_INTERVAL_MS = 500;
+/** How often to look for a resend that was started elsewhere. Each request opens a database connection. */
+const IDLE_POLL_INTERVAL_MS = 30_000;
+const STATE_LABELS = { running: "Running", canceling: "Canceling", canceled: "Canceled", done: "Done" };
+
+let pollAt = 0;
+let isPolling = false;
+/** Whether the page shows a resend that has not ended. */
+let isResendOpen = false;
+
+onSubmit(/** @type {HTMLFormElement} */ (find("#resend form")), showPlan);
+
+/** @param {Page} page */
+export async function displayResend(page) {
+  // A Cassandra relay cannot resend over HTTP.
+  find("#resend").hidden = Boolean(page.group);
+  if (page.group || isPolling || (!isResendOpen && Date.now() < pollAt)) return;
+
+  isPolling = true;
+  pollAt = Date.now() + IDLE_POLL_INTERVAL_MS;
+  try {
+    /** @type {ResendStatus} */
+    const { resend } = await ask("resend");
+    isResendOpen = resend?.state === "running" || resend?.state === "canceling";
+    patch(find("#resend-progress"), resend ? describeProgress(resend) : []);
+  } catch (error) {
+    // Without an open resend, an unavailable database is reported only as a problem.
+    if (isResendOpen) patch(find("#resend-progress"), [paragraph(`Cannot read the progress: ${describeError(error)}`)]);
+  }
+  isPolling = false;
+}
+
+/** @param {Record<string, string>} fields */
+async function showPlan({ since, until, ...names }) {
+  const message = find("#resend-message");
+  message.textContent = "Counting the events…";
+  try {
+    const filter = {
+      ...names,
+      ...(since && { since: new Date(since).toISOString() }),
+      ...(until && { until: new Date(until).toISOString() }),
+    };
+    const selection = Object.keys(filter).length ? filter : { all: true };
+    const plan = await submit({ ...selection, dry_run: true });
+    if (plan?.sendable) {
+      message.textContent = "";
+      askToStart(selection, plan);
+    } else {
+      message.replaceChildren(paragraph("There is nothing to resend."), ...(plan ? describePlan(plan) : []));
+    }
+  } catch (error) {
+    message.replaceChildren(make("p", { class: "error" }, ...prose(describeError(error))));
+  }
+}
+
+/**
+ * @param {object} selection
+ * @param {ResendPlan} plan
+ */
+function askToStart(selection, plan) {
+  const content = [paragraph("Consumers will receive these events again. This cannot be undone."), ...describePlan(plan)];
+  confirmAction({ title: `Resend ${counted(plan.sendable, "event")}?`, content, confirmLabel: "Start resend" }, async () => {
+    try {
+      await submit(selection);
+      patch(find("#resend-progress"), [paragraph("Starting…")]);
+      isResendOpen = true;
+    } finally {
+      // The resend may have started even if its answer was lost.
+      pollAt = 0;
+    }
+  });
+}
+
+/**
+ * Submits a request, waits until the relay has counted its events, and returns the plan.
+ * @param {object} body
+ */
+async function submit(body) {
+  /** @type {{number: number}} */
+  const { number } = await ask("resend", body);
+  for (;;) {
+    /** @type {ResendStatus} */
+    const { request } = await ask("resend");
+    if (request?.number !== number) throw new Error("Another request has replaced this one. Check the progress before you try again.");
+    if (request.error) throw Object.assign(new Error(request.error.error), { fix: request.error.fix });
+    if (request.state !== "counting") return request.plan;
+    await new Promise((resolve) => setTimeout(resolve, ACTIVE_POLL_INTERVAL_MS));
+  }
+}
+
+/** @param {ResendPlan} plan */
+function describePlan(plan) {
+  const destinations = plan.destinations.map((it) => `${counted(it.events, "event")} to ${it.destination} (sink ${it.sink})`);
+  const facts = factList({
+    Selected: `${counted(plan.events, "event")} of ${counted(plan.keys, "key")}`,
+    Including: plan.later_events ? `${counted(plan.later_events, "later event")}, so that each key ends on its newest` : null,
+    Destinations: destinations.join("\n"),
+    "Parked keys": plan.parked ? `${counted(plan.parked, "event")} left out` : null,
+    "No route": plan.unrouted ? `${counted(plan.unrouted, "event")} left out` : null,
+  });
+  return [facts, ...plan.notes.map(paragraph)];
+}
+
+/** @param {ResendProgress} resend */
+function describeProgress(resend) {
+  const summary = `${STATE_LABELS[resend.state]}: sent ${resend.sent.toLocaleString("en")} of ${counted(resend.events, "event")}`;
+  const facts = factList({
+    "Waiting for": resend.waiting_for,
+    "Not sent": resend.not_sent ? counted(resend.not_sent, "event") : null,
+    "Left out": resend.omitted_keys ? counted(resend.omitted_keys, "key") : null,
+    Incomplete: resend.incomplete_keys ? `${counted(resend.incomplete_keys, "key")} stopped before the newest event` : null,
+    Reasons: resend.reasons.join("\n"),
+    Ended: resend.ended_at && dateAndTime(resend.ended_at),
+  });
+  const description = [make("h3", {}, summary), facts];
+  if (resend.state !== "running") return description;
+
+  const bar = make("progress", { "aria-label": "Resend", value: String(resend.sent), max: String(resend.events) });
+  return [...description, bar, button("cancel-resend", "Cancel resend…", askToCancel)];
+}
+
+function askToCancel() {
+  const content = [paragraph("The keys that have begun are completed first, so that each ends on its newest event.")];
+  confirmAction({ title: "Cancel the resend?", content, confirmLabel: "Cancel resend" }, async () => {
+    /** @type {{note: string | null}} */
+    const { note } = await ask("resend/cancel", {});
+    announce(note ?? "Asked the relay to cancel the resend.");
+  });
+}
+
+/** @param {string} text */
+function paragraph(text) {
+  return make("p", {}, ...prose(text));
+}
