@@ -23,6 +23,7 @@ use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress,
 };
+use crate::relay::pause::PauseChannel;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::relay::source::{Health, Source};
 
@@ -96,6 +97,10 @@ impl Backend for AnyBackend {
     /// Returns the name under which the source stores its position, such as the slot's name.
     fn cursor_name(&self) -> Option<String> {
         either!(self, backend => backend.cursor_name())
+    }
+
+    fn pause_channel(&self) -> PauseChannel {
+        either!(self, backend => backend.pause_channel())
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
