@@ -12,6 +12,7 @@
 //! | `scheduling` | Write, move and cancel scheduled events |
 //! | `leaks` | Provoke errors that quote a row, whose payload must not reach a log |
 //! | `outage`, `degraded` | Make a sink unavailable, or slow or partly failing |
+//! | `pausing` | Pause one sink or all of them, and resume them a few steps later |
 //! | `pressure` | Exceed the WAL budget in an outage, disturb the catch-up after it, and invalidate slots |
 //! | `replays` | Create situations in which a relay could send an old event behind the newer ones of its key |
 //! | `state` | Keep a relay from writing its stored state |
@@ -35,6 +36,7 @@ mod outage;
 mod pressure;
 mod degraded;
 mod parking;
+pub mod pausing;
 mod processes;
 mod releases;
 mod replays;
@@ -115,6 +117,7 @@ pub static ACTIONS: &[Action] = actions![
     scheduling::cancel 30,
     leaks::quote_rows 25,
     outage::sink_outage 7,
+    pausing::pause 35,
     pressure::wal_pressure 5,
     pressure::disturb_catch_up 8,
     pressure::invalidate_slots 8,

@@ -62,20 +62,18 @@ impl Walk<'_> {
         }
 
         let destination = &self.destinations[relay.sink];
-        // A sink's name includes the number of renames so far, so that each rename gives a new name.
-        let sink_name = |sink: usize| format!("sink{sink}_{}", relay.sink_renames);
-        let mut sinks = json!({sink_name(relay.sink): destination.sink});
+        let mut sinks = json!({relay.sink_name(relay.sink): destination.sink});
         if relay.keeps_unused_sink {
             // A walk has the sinks 0 and 1.
             let unused = 1 - relay.sink;
-            sinks[sink_name(unused)] = self.destinations[unused].sink.clone();
+            sinks[relay.sink_name(unused)] = self.destinations[unused].sink.clone();
         }
 
         // An ordinary event has the type `event-<number>`. An event that must have no route in generation `n` has the type
         // `new<n>-<number>`. The route matches the ordinary events, and the unrouted events of all earlier generations.
         let types = (0..self.generation).fold("event".to_owned(), |all, n| format!("{all}|new{n}"));
         let mut route = destination.route.clone();
-        route["sink"] = json!(sink_name(relay.sink));
+        route["sink"] = json!(relay.sink_name(relay.sink));
         route["match"] = json!({"event_type": {"regex": format!("({types})-[0-9]+")}});
         route["headers"] = json!({"relay": index.to_string()});
         // Only Kafka has keys, so a header shows the aggregate ID to the checks of the other sinks.

@@ -38,6 +38,8 @@ pub enum Fault {
     Stalled { link: usize },
     /// A webhook throttles or fails requests.
     Degraded { sink: usize },
+    /// The walk has run `pgoutbox pause` for the relay, which may have failed.
+    Paused { relay: usize },
     /// A publication is changed or lacks a table, until the SQL in `repair` runs.
     Publication { repair: String },
 }
@@ -53,10 +55,10 @@ impl Fault {
         }
     }
 
-    /// Whether requests to a sink can fail or time out because of this fault.
+    /// Whether requests to a sink can fail, time out or be withheld because of this fault.
     pub fn fails_requests(&self) -> bool {
         match *self {
-            Self::Frozen { .. } | Self::Degraded { .. } => true,
+            Self::Frozen { .. } | Self::Degraded { .. } | Self::Paused { .. } => true,
             Self::Stalled { link } => link != POSTGRES_LINK,
             _ => false,
         }
@@ -113,7 +115,7 @@ impl Walk<'_> {
             self.end_faults_due_by(u64::MAX)?;
         }
         if self.faults.is_empty() {
-            Ok(())
+            self.resume_all_sinks()
         } else {
             Err("stuck: a relay keeps a table locked".into())
         }
@@ -164,6 +166,7 @@ impl Walk<'_> {
                 }
                 self.log_detail(format!("repair sink {sink}"));
             }
+            Fault::Paused { relay } => self.end_pause(*relay)?,
             // An error means that a fix or a command has already repaired or dropped the publication.
             Fault::Publication { repair } => {
                 return Ok(self.execute_unless_locked(repair).unwrap_or(true));

@@ -246,7 +246,7 @@ impl Walk<'_> {
         let number =
             Event::number_from_event_type(header("eventtype")).filter(|&n| n < self.events.len());
         let (Some(number), Ok(relay), Ok(process)) =
-            (number, header("relay").parse(), header("process").parse())
+            (number, header("relay").parse::<usize>(), header("process").parse())
         else {
             return Err(format!("corrupted: unknown record {:?}", record.headers).into());
         };
@@ -263,6 +263,12 @@ impl Walk<'_> {
             self.step_and_time()
         );
         self.events[number].history.push(entry);
+
+        if let Some(pause) = &self.relays[relay].confirmed_pause
+            && pause.forbids(sink, number, process, resent_at)
+        {
+            self.fail_if_any("unpaused: a paused sink received an event", &[relay_and_event])?;
+        }
 
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::Result;
+use crate::actions::pausing::ConfirmedPause;
 use crate::common::binary::Binary;
 use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::common::http;
@@ -73,6 +74,10 @@ pub struct Relay {
     /// Whether the configuration has `large_transactions: stream`.
     pub streams_large_transactions: bool,
     pub has_standby: bool,
+    /// Whether the walk has run `pgoutbox pause` for this relay.
+    pub was_ever_paused: bool,
+    /// The pause against which new records are checked.
+    pub confirmed_pause: Option<ConfirmedPause>,
     /// Whether `pgoutbox drop` has removed the relay.
     pub dropped: bool,
     pub instances: Vec<Instance>,
@@ -95,6 +100,11 @@ impl Relay {
         let table = source.and_then(|table| self.table_exposures.get(&table).copied());
         let polling = self.polls.then_some(Exposure::Gap);
         [polling, self.exposure_of_all_sources, table].into_iter().flatten().max()
+    }
+
+    /// Returns a sink's name. It includes the number of renames so far, so that each rename gives a new name.
+    pub fn sink_name(&self, sink: usize) -> String {
+        format!("sink{sink}_{}", self.sink_renames)
     }
 
     /// Kills all instances, by dropping their processes.
