@@ -126,7 +126,7 @@ async fn a_page_of_another_site_triggers_no_action() {
 
     assert_eq!(database.parked_numbers("parked").await, [1]);
     let count_pauses = "SELECT count(*) FROM pgoutbox.relay r WHERE r::text LIKE '%another site%'";
-    assert_eq!(database.sql().value(count_pauses).await, "0");
+    assert_eq!(database.sql().value(count_pauses).await.unwrap(), "0");
     let resend = send(&settings, "GET /resend", &[LOCAL_HOST], "").await;
     assert!(resend.contains(r#""request":null"#), "{resend}");
 }

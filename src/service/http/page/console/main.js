@@ -12,7 +12,7 @@ import { displayResend } from "./resend.js";
 export function displayConsole(page) {
   displayFlow(page);
   displayParkedKeys(page);
-  displayResend(page);
+  displayResend();
   displayBacklogWarning(page);
 }
 

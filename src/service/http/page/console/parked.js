@@ -80,7 +80,7 @@ function display({ keys, next }, openEvents) {
   const names = stuckKeys.slice(0, MAX_KEYS_IN_HEADLINE).map(({ key }) => key);
   const hasMore = stuckKeys.length > names.length || next !== null || keyCursors.length > 0;
   const link = make("a", { href: "#parked" }, names.join(", ") + (hasMore ? " and more" : ""));
-  patch(find("#stuck"), names.length ? [make("b", {}, "Stuck: "), link] : []);
+  patch(find("#stuck"), names.length ? [make("b", {}, names.length > 1 || hasMore ? "Stuck keys: " : "Stuck key: "), link] : []);
 }
 
 /**

@@ -5,7 +5,7 @@ import { ask, describeError } from "./api.js";
 import { confirmAction, onSubmit } from "./dialog.js";
 import { announce, button, counted, dateAndTime, factList, patch } from "./render.js";
 
-/** @import { Page, ResendPlan, ResendProgress, ResendStatus } from "./types.js" */
+/** @import { ResendPlan, ResendProgress, ResendStatus } from "./types.js" */
 
 const ACTIVE_POLL_INTERVAL_MS = 500;
 /** How often to look for a resend that was started elsewhere. Each request opens a database connection. */
@@ -19,11 +19,8 @@ let isResendOpen = false;
 
 onSubmit(/** @type {HTMLFormElement} */ (find("#resend form")), showPlan);
 
-/** @param {Page} page */
-export async function displayResend(page) {
-  // A Cassandra relay cannot resend over HTTP.
-  find("#resend").hidden = Boolean(page.group);
-  if (page.group || isPolling || (!isResendOpen && Date.now() < pollAt)) return;
+export async function displayResend() {
+  if (isPolling || (!isResendOpen && Date.now() < pollAt)) return;
 
   isPolling = true;
   pollAt = Date.now() + IDLE_POLL_INTERVAL_MS;
@@ -40,7 +37,7 @@ export async function displayResend(page) {
 }
 
 /** @param {Record<string, string>} fields */
-async function showPlan({ since, until, ...names }) {
+async function showPlan({ table, since, until, ...names }) {
   const message = find("#resend-message");
   message.textContent = "Counting the events…";
   try {
@@ -49,14 +46,11 @@ async function showPlan({ since, until, ...names }) {
       ...(since && { since: new Date(since).toISOString() }),
       ...(until && { until: new Date(until).toISOString() }),
     };
-    const selection = Object.keys(filter).length ? filter : { all: true };
+    // The relay requires `all` unless there is a filter other than the table.
+    const selection = { ...filter, table, all: !Object.keys(filter).length };
     const plan = await submit({ ...selection, dry_run: true });
-    if (plan?.sendable) {
-      message.textContent = "";
-      askToStart(selection, plan);
-    } else {
-      message.replaceChildren(paragraph("There is nothing to resend."), ...(plan ? describePlan(plan) : []));
-    }
+    message.textContent = "";
+    askToStart(selection, plan);
   } catch (error) {
     message.replaceChildren(make("p", { class: "error" }, ...prose(describeError(error))));
   }
@@ -92,7 +86,7 @@ async function submit(body) {
     const { request } = await ask("resend");
     if (request?.number !== number) throw new Error("Another request has replaced this one. Check the progress before you try again.");
     if (request.error) throw Object.assign(new Error(request.error.error), { fix: request.error.fix });
-    if (request.state !== "counting") return request.plan;
+    if (request.plan) return request.plan;
     await new Promise((resolve) => setTimeout(resolve, ACTIVE_POLL_INTERVAL_MS));
   }
 }
