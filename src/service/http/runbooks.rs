@@ -27,11 +27,9 @@ const PAGES: &[(&str, &str)] = embed_pages![
     "partition-missing",
     "partitions-changed",
     "pause-forgotten",
-    "pause-forgotten",
     "position-stuck",
     "publication-gap",
     "publish-errors",
-    "reload-refused",
     "reload-refused",
     "reshard-unfinished",
     "schedule",
@@ -62,7 +60,6 @@ pub(super) fn text_at(path: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::AlertRule;
     use crate::config::AlertRule;
 
     #[test]

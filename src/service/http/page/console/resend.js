@@ -99,6 +99,7 @@ function describePlan(plan) {
     Including: plan.later_events ? `${counted(plan.later_events, "later event")}, so that each key ends on its newest` : null,
     Destinations: destinations.join("\n"),
     "Parked keys": plan.parked ? `${counted(plan.parked, "event")} left out` : null,
+    Uncertain: plan.uncertain ? `${counted(plan.uncertain, "event")} of parked keys may be left out` : null,
     "No route": plan.unrouted ? `${counted(plan.unrouted, "event")} left out` : null,
   });
   return [facts, ...plan.notes.map(paragraph)];

@@ -101,6 +101,7 @@
  * @property {number} sendable
  * @property {number} parked
  * @property {number} unrouted
+ * @property {number} uncertain
  * @property {number} later_events
  * @property {string[]} notes
  * @property {{sink: string, destination: string, events: number}[]} destinations
