@@ -6,6 +6,7 @@
 //! | `failure_modes` | Failures that are known from other outbox relays and change data capture tools |
 //! | `lifecycle` | Stops, reloads, takeovers and server failures |
 //! | `parking` | Undeliverable events, which must hold back only their own keys |
+//! | `pausing` | Sinks that an operator pauses and resumes |
 //! | `startup` | Invalid configurations, the defaults, and a missing slot or stored state |
 //! | `loss_prevention` | Migrations, failovers and retention, which must lose no events |
 //! | `wal_budget` | Sink outages in which the slot retains so much WAL that the relay parks events |
@@ -16,6 +17,7 @@ pub(crate) mod delivery_checks;
 pub(crate) mod failure_modes;
 pub(crate) mod lifecycle;
 pub(crate) mod parking;
+pub(crate) mod pausing;
 pub(crate) mod startup;
 pub(crate) mod loss_prevention;
 pub(crate) mod wal_budget;

@@ -34,6 +34,7 @@ macro_rules! scenarios {
 
 mod backfill;
 mod column_changes;
+mod pausing;
 mod receipts;
 mod schedule;
 mod takeover;
