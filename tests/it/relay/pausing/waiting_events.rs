@@ -16,7 +16,6 @@ async fn polled_rows_are_marked_only_once_they_are_parked(server: Server) {
     let mut fixture = Fixture::new(server).await;
     fixture.configure("source.postgres.mode", "table");
     fixture.configure("source.postgres.tables.0.mark", "sent_at");
-    fixture.configure("source.postgres.tables.0.order_by", json!(["seq"]));
     let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ADD seq bigserial UNIQUE, ADD sent_at timestamptz").await;
     let mut relay = fixture.init_and_start().await;
