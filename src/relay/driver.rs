@@ -282,7 +282,7 @@ impl<'a, S: Source> Driver<'a, S> {
         let confirmed = self.effects.confirm;
         match self.source.finish().await {
             Ok(()) if reopens => {
-                info!(%confirmed, redeliveries, again = redeliveries, "starting a new session")
+                info!(%confirmed, redeliveries, again = redeliveries, "starting a new session");
             }
             Ok(()) if self.core.in_transaction() => {
                 warn!(%confirmed, "stopped within a transaction; its events will be redelivered");

@@ -10,7 +10,7 @@ pub(crate) fn commands_in_help(help: &str) -> Vec<&str> {
             Some(_) => {}
             None => {
                 is_in_commands =
-                    matches!(line.split_once(' '), Some((_, "commands:"))) || line == "Commands:"
+                    matches!(line.split_once(' '), Some((_, "commands:"))) || line == "Commands:";
             }
         }
     }

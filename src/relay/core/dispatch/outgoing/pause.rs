@@ -30,7 +30,7 @@ impl SinkDispatcher {
         let failure = Failure::transient(format!("an operator paused sink `{sink}`"))
             .code(PAUSED_CODE)
             .with_scope(FailureScope::Sink)
-            .fix(format!("resume it: `{RESUME} --sink {sink}`"));
+            .fix(format!("resume it: `{}`", RESUME.with_args(["--sink", sink.as_str()])));
         self.pause = Some(ActivePause { details, failure });
     }
 
