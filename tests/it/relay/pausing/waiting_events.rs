@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Fixture, is_firing, received_numbers, wait_received};
+use super::{Fixture, is_firing, received_numbers};
 use crate::support::{Database, PrivatePostgres, Relay, Server, wait_until};
 
 on_postgres!(
