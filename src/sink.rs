@@ -241,8 +241,8 @@ pub trait SinkClient: Debug + Send + Sync {
     /// Withdraws all deliveries from the client, so that they can be parked or skipped. A [`Report::Reset`] follows once
     /// the client will transmit none of them again; the broker can still store what was transmitted before.
     ///
-    /// The relay calls this only if the whole sink is unreachable or blocked. The sink then accepts nothing until the
-    /// broker answers again, when it reports [`Report::Room`]. A sink that holds no deliveries does nothing.
+    /// The relay calls this only if the whole sink is unreachable or blocked, or is paused between sessions. The sink then accepts
+    /// nothing until the broker answers again, when it reports [`Report::Room`]. A sink that holds no deliveries does nothing.
     fn withdraw_all(&mut self) {}
 
     fn probe_details(&self) -> ProbeDetails {

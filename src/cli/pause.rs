@@ -1,7 +1,7 @@
 //! Implements `pgoutbox pause` and `pgoutbox resume`.
 //!
 //! `admin::pause` stores the change in the database, and waits for the relays. Their HTTP endpoints are optional here. They serve
-//! only to estimate when parking fills, and to explain a timeout.
+//! only to estimate when parking fills, to count the events in doubt, and to explain a timeout.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::admin::pause::{
 use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{show_duration, show_seconds};
+use crate::primitives::unit::{counted, show_duration, show_seconds};
 use crate::service::status::StatusSnapshot;
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
@@ -33,7 +33,7 @@ const ASSUMED_PAUSE_DURATION: Duration = Duration::from_secs(24 * 3600);
 const PAUSE_EXAMPLES: &str = "\
 The sink's events are kept, and other sinks continue. The pause covers all shards, and survives restarts and takeovers.
 
-Exit codes: 0 once nothing is in flight, or if no relay is running; 1 on a failure or a timeout, after which the pause
+Exit codes: 0 once nothing is in flight, or if no relay is active; 1 on a failure or a timeout, after which the pause
 remains stored; 2 if the sink is unknown, or the relay cannot store a pause.
 
 Examples:
@@ -97,7 +97,11 @@ pub(super) fn run_pause(arguments: PauseArgs) -> Result<ExitCode, Failure> {
     }
 
     // The pause remains after a timeout, so its warnings apply then too.
-    change.warnings.extend(runtime.block_on(parking_warning(&config, length)));
+    let statuses = runtime.block_on(reachable_statuses(&config));
+    change
+        .warnings
+        .extend(change.sinks.iter().filter_map(|sink| in_doubt_warning(&statuses, sink)));
+    change.warnings.extend(parking_warning(&statuses, length));
     for warning in &change.warnings {
         print(&format!("warning  {warning}\n")).map_err(output_failure)?;
     }
@@ -132,7 +136,9 @@ async fn confirm(
     match Box::pin(until_confirmed(config, change, expected, limit)).await? {
         Confirmation::Applied if expected == SinkState::Paused => Ok("nothing is in flight"),
         Confirmation::Applied => Ok("delivery continues"),
-        Confirmation::NoRelayRunning => Ok("no relay is running, so the next start applies this"),
+        Confirmation::NoRelayRunning => {
+            Ok("no relay is active, so the next active relay applies this")
+        }
         Confirmation::Expired => Ok("that time has already passed"),
         Confirmation::Pending(slot) => {
             Err(timeout_failure(&slot, limit, &reachable_statuses(config).await))
@@ -155,9 +161,16 @@ fn timeout_failure(slot: &str, limit: Duration, statuses: &[StatusSnapshot]) -> 
     )
 }
 
+/// Returns a warning if the broker of `sink` may have events that it has not acknowledged.
+fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
+    let pauses = statuses.iter().flat_map(|status| &status.relay.paused);
+    let count: u64 = pauses.filter(|pause| pause.sink == sink).map(|pause| pause.in_doubt).sum();
+    let events = counted(count, "unacknowledged event");
+    (count > 0).then(|| format!("{events} may still arrive at sink `{sink}` during the pause"))
+}
+
 /// Returns a warning if any shard's parking is likely to fill during a pause of this `length`.
-async fn parking_warning(config: &Config, length: Option<Duration>) -> Option<String> {
-    let statuses = reachable_statuses(config).await;
+fn parking_warning(statuses: &[StatusSnapshot], length: Option<Duration>) -> Option<String> {
     let seconds = statuses.iter().filter_map(seconds_until_parking_fills).reduce(f64::min)?;
     if seconds >= length.unwrap_or(ASSUMED_PAUSE_DURATION).as_secs_f64() {
         return None;

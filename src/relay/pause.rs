@@ -79,7 +79,7 @@ impl Pauses {
         self.pauses.retain(|pause| pause.until.is_none_or(|until| now < until));
     }
 
-    /// Lists those of `sinks` that are paused, under their current names. The core fills in `is_drained` and `events`.
+    /// Lists those of `sinks` that are paused, under their current names. The core fills in `is_drained`, `in_doubt` and `events`.
     pub fn paused_sinks(&self, sinks: &[(String, SinkConfig)]) -> Vec<PausedSink> {
         let mut paused = Vec::new();
         for (name, _) in sinks {
@@ -110,6 +110,8 @@ pub struct PausedSink {
     pub until: Option<Timestamp>,
     /// Whether this instance has no event in flight to the sink.
     pub is_drained: bool,
+    /// The number of recently transmitted events that got no answer. The broker may still deliver them during the pause.
+    pub in_doubt: u64,
     /// The number of events that wait for the sink, in memory or parked. It leaves out those that the relay has not read yet.
     pub events: u64,
 }

@@ -18,6 +18,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, warn};
@@ -248,15 +249,16 @@ impl<B: Backend> Relay<B> {
                 Err(failure) => self.handle_failure(failure, pipeline.setback.is_some())?,
             };
 
+            let idle_pipeline = Mutex::new(&mut *pipeline);
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
-                never = refresh_idle_status(&self.publisher, pipeline, &self.config, &self.pause_channel) => match never {},
+                never = tend_idle_sinks(&self.publisher, &idle_pipeline, &self.config, &self.pause_channel) => match never {},
             }
         }
     }
 
     /// Opens the backend, and keeps the status up to date while that waits, for example for another instance's slot.
-    async fn open(&mut self, pipeline: &Pipeline) -> Result<Opened<B::Source>, Failure> {
+    async fn open(&mut self, pipeline: &mut Pipeline) -> Result<Opened<B::Source>, Failure> {
         // An instance that has already run a session need not test its brokers before it reports `standby`.
         if self.has_streamed {
             self.readiness = Readiness::proven();
@@ -267,7 +269,7 @@ impl<B: Backend> Relay<B> {
         // While it waits, the backend reports its state on this channel. `publish_states` passes each state on, except that
         // it shows a standby as starting or blocked until its brokers have passed their test.
         let (waiting, states) = watch::channel(State::default());
-        let window = pipeline.window();
+        let window = &pipeline.window().clone();
         let has_setback = pipeline.setback.is_some();
         let context = OpenContext {
             config,
@@ -277,17 +279,19 @@ impl<B: Backend> Relay<B> {
             has_recurring_failure: has_setback,
             waiting_state: &waiting,
         };
+        // Two branches of the `select!` share the pipeline.
+        let pipeline = Mutex::new(pipeline);
         let publish = |state: State| {
             publisher.update(|status| {
                 status.state = state;
-                status.sinks = pipeline.dispatch.statuses();
+                status.sinks = pipeline.lock().dispatch.statuses();
             });
         };
 
         tokio::select! {
             opened = backend.open(context) => opened,
             never = readiness.publish_states(config, pause_channel, states, publish) => match never {},
-            never = refresh_idle_status(publisher, pipeline, config, pause_channel) => match never {},
+            never = tend_idle_sinks(publisher, &pipeline, config, pause_channel) => match never {},
         }
     }
 
@@ -343,17 +347,19 @@ impl<B: Backend> Relay<B> {
     }
 }
 
-/// Keeps the status current between sessions, until it is cancelled.
-async fn refresh_idle_status(
+/// Drains the paused sinks and keeps the status current between sessions, until it is cancelled.
+async fn tend_idle_sinks(
     publisher: &Publisher,
-    pipeline: &Pipeline,
+    pipeline: &Mutex<&mut Pipeline>,
     config: &Config,
     pause_channel: &PauseChannel,
 ) -> Infallible {
     loop {
+        let mut pauses = pause_channel.current().paused_sinks(&config.sinks);
+        pipeline.lock().dispatch.drain_between_sessions(&mut pauses);
         publisher.update(|status| {
-            status.sinks = pipeline.dispatch.statuses();
-            status.set_pauses_between_sessions(pause_channel.current().paused_sinks(&config.sinks));
+            status.sinks = pipeline.lock().dispatch.statuses();
+            status.set_pauses_between_sessions(pauses);
             // This removes what only a running session keeps current, such as whether the window is full.
             status.clear_session();
         });

@@ -42,6 +42,7 @@ use super::recorder::Recorder;
 use crate::config::RouteConfig;
 use crate::primitives::metrics::SinkMetrics;
 use crate::primitives::span::SpanQueue;
+use crate::relay::pause::PausedSink;
 use crate::relay::report::board::TrafficBoard;
 use crate::relay::report::journal::Journal;
 use crate::relay::report::state::SinkStatus;
@@ -116,6 +117,15 @@ impl Dispatch {
     /// The status of each sink while no session is running.
     pub fn statuses(&self) -> Vec<SinkStatus> {
         self.sinks().map(SinkDispatcher::status_between_sessions).collect()
+    }
+
+    /// Withdraws the events that paused sinks still have in flight, and fills in each pause's `is_drained` and `in_doubt`.
+    pub fn drain_between_sessions(&mut self, pauses: &mut [PausedSink]) {
+        for sink in &mut self.sinks {
+            if let Some(pause) = pauses.iter_mut().find(|pause| pause.sink == sink.name) {
+                sink.drain_between_sessions(pause);
+            }
+        }
     }
 
     /// Makes the Kafka sinks use the new partition count of each topic whose count has changed. This moves keys to other lanes.

@@ -255,14 +255,13 @@ impl RelayStatus {
         !self.paused.is_empty() && self.sinks.iter().all(|sink| self.is_paused(&sink.name))
     }
 
-    /// Replaces the paused sinks while no session is running. Each keeps the figures that the last session reported, except in a
+    /// Replaces the paused sinks while no session is running. Each keeps the `events` that the last session reported, except in a
     /// standby, which has no events.
     pub fn set_pauses_between_sessions(&mut self, mut pauses: Vec<PausedSink>) {
         for pause in &mut pauses {
-            if matches!(self.state, State::Standby { .. }) {
-                pause.is_drained = true;
-            } else if let Some(known) = self.paused.iter().find(|known| known.sink == pause.sink) {
-                pause.is_drained = known.is_drained;
+            if !matches!(self.state, State::Standby { .. })
+                && let Some(known) = self.paused.iter().find(|known| known.sink == pause.sink)
+            {
                 pause.events = known.events;
             }
         }

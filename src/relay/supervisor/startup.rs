@@ -116,7 +116,11 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
-        let pauses = self.pause_channel.current().paused_sinks(&self.config.sinks);
+        let mut pauses = self.pause_channel.current().paused_sinks(&self.config.sinks);
+        // This relay has not sent anything yet.
+        for pause in &mut pauses {
+            pause.is_drained = true;
+        }
         self.publisher.update(|status| status.set_pauses_between_sessions(pauses));
         self.load_schemas().await?;
 

@@ -38,6 +38,7 @@ use super::rate::RateLimiter;
 use super::returned;
 use super::slots::RequestSlots;
 use super::spans::SinkSpans;
+use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
@@ -84,6 +85,8 @@ pub struct SinkDispatcher {
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) in_doubt: InDoubtEvents,
+    /// The events that have come into doubt since the last acknowledgement outside a pause. They may still arrive during a pause.
+    recent_doubts: HashSet<Place>,
     /// The withdrawn deliveries that, according to the sink, never reached the broker. The next reset adds all other
     /// deliveries in flight to `in_doubt`.
     withdrawn: HashSet<DeliveryId>,
@@ -117,6 +120,7 @@ impl SinkDispatcher {
             retry_budget: returned::RETRY_BUDGET,
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
+            recent_doubts: HashSet::new(),
             withdrawn: HashSet::new(),
             abandoned: HashSet::new(),
             pause: None,
@@ -278,6 +282,7 @@ impl SinkDispatcher {
             let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
                 self.in_doubt.add(&delivery.event);
+                self.recent_doubts.insert(delivery.event.place);
                 self.abandoned.insert(id);
             }
             cancelled.push(delivery.event);

@@ -60,7 +60,7 @@ async fn a_relay_starts_paused_and_ready_while_the_paused_broker_is_down(server:
     fixture.configure("sinks.billing", json!({"kafka": {"brokers": [unreachable_broker]}}));
     fixture.configure("routes.0.topic", "invoices");
     let output = fixture.run("pgoutbox pause --sink billing");
-    assert!(output.contains("no relay is running"), "{output}");
+    assert!(output.contains("no relay is active"), "{output}");
     fixture.database.insert("invoice", "a", 1).await;
     fixture.database.insert("order", "b", 2).await;
 

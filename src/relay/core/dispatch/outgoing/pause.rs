@@ -2,15 +2,18 @@
 //!
 //! The pause is separate from the sink's own reports, so that a reconnect cannot end it.
 
+use std::collections::HashSet;
+
 use tokio::time::Instant;
 use tracing::info;
 
 use super::SinkDispatcher;
+use crate::outbox::Place;
 use crate::primitives::advice::RESUME;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
-use crate::sink::Report;
+use crate::sink::{DeliveryId, Outcome, Report};
 
 #[derive(Debug)]
 pub(super) struct ActivePause {
@@ -54,7 +57,8 @@ impl SinkDispatcher {
     pub fn pause_status(&self) -> Option<PausedSink> {
         let details = self.pause.as_ref()?.details.clone();
         let events = self.origins().filter(|origin| origin.number().is_some()).count() as u64;
-        Some(PausedSink { is_drained: self.is_drained(), events, ..details })
+        let in_doubt = self.recent_doubts.len() as u64;
+        Some(PausedSink { is_drained: self.is_drained(), events, in_doubt, ..details })
     }
 
     /// Whether the sink's client has nothing left to transmit, not even from an earlier session.
@@ -75,6 +79,38 @@ impl SinkDispatcher {
         }
     }
 
+    /// Withdraws what the client of this paused sink still has from the last session, and updates `status`. The reports stay in the
+    /// mailbox for the next session.
+    pub fn drain_between_sessions(&mut self, status: &mut PausedSink) {
+        let mut in_client = self.abandoned.clone();
+        in_client.extend(self.order.in_flight_ids());
+        self.mailbox.peek(|report| remove_finished(&mut in_client, report));
+        status.is_drained = in_client.is_empty();
+        status.in_doubt = self.recent_doubts.union(&self.unanswered_places()).count() as u64;
+        if !status.is_drained {
+            // Only a session keeps `blocked` current, so the broker may be down whatever it says.
+            self.sink.withdraw_all();
+        }
+    }
+
+    /// Returns the places of the events in flight, except those whose fate the sink has already reported.
+    pub(super) fn unanswered_places(&self) -> HashSet<Place> {
+        let mut answered = self.withdrawn.clone();
+        self.mailbox.peek(|report| match report {
+            Report::Outcome(_, Outcome::Returned(failure)) if failure.is_in_doubt() => {}
+            Report::Outcome(id, _) => {
+                answered.insert(*id);
+            }
+            Report::Withdrawn(ids) => answered.extend(ids.iter().copied()),
+            _ => {}
+        });
+        let unanswered = self.order.in_flight_ids().into_iter().filter(|id| !answered.contains(id));
+        unanswered
+            .filter_map(|id| self.order.get(id))
+            .map(|delivery| delivery.event.place)
+            .collect()
+    }
+
     /// Removes and returns all events that are not in flight.
     pub fn take_unsent(&mut self, now: Instant) -> Vec<Unsettled> {
         let events = self.order.take_if(now, |_event, _is_lane_closed| true);
@@ -88,13 +124,18 @@ impl SinkDispatcher {
             return;
         }
         for report in reports {
-            match report {
-                Report::Outcome(id, _) => {
-                    self.abandoned.remove(id);
-                }
-                Report::Reset(_) => self.abandoned.clear(),
-                _ => {}
-            }
+            remove_finished(&mut self.abandoned, report);
         }
+    }
+}
+
+/// Removes the deliveries that the sink's client no longer has, according to `report`.
+fn remove_finished(deliveries: &mut HashSet<DeliveryId>, report: &Report) {
+    match report {
+        Report::Outcome(id, _) => {
+            deliveries.remove(id);
+        }
+        Report::Reset(_) => deliveries.clear(),
+        _ => {}
     }
 }

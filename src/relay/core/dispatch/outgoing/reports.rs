@@ -283,6 +283,9 @@ impl SinkDispatcher {
         receipts: &mut Recorder,
         now: Now,
     ) {
+        if !self.is_paused() {
+            self.recent_doubts.clear();
+        }
         let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
         // This is the creation time that the outbox row states, if any, as opposed to its commit time.
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
@@ -359,6 +362,7 @@ impl SinkDispatcher {
         self.traffic_statistics.on_failed(&event.event.destination, &failure);
         if failure.is_in_doubt() {
             self.in_doubt.add(event);
+            self.recent_doubts.insert(event.place);
         }
 
         let event_id = event.event.id.clone();
@@ -452,6 +456,8 @@ impl SinkDispatcher {
     /// Records that the deliveries in flight will get no outcome, so that the broker may or may not have them. Those that
     /// the sink has withdrawn are excepted, because they never reached the broker.
     pub(super) fn record_in_flight_as_in_doubt(&mut self) {
+        let unanswered = self.unanswered_places();
+        self.recent_doubts.extend(unanswered);
         let withdrawn = std::mem::take(&mut self.withdrawn);
         for id in self.order.in_flight_ids() {
             if !withdrawn.contains(&id)

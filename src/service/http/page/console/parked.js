@@ -16,7 +16,8 @@ import { PAUSED_CODE, isFailing } from "./summary.js";
 /** @typedef {{events: ParkedEvent[], next: string | null}} EventPage */
 
 /** Each request opens a database connection, so the list is read less often than the rest of the page. */
-const RELOAD_INTERVAL_MS = 3000;
+const CHANGED_RELOAD_INTERVAL_MS = 3000;
+const UNCHANGED_RELOAD_INTERVAL_MS = 15_000;
 const PAGE_SIZE = 10;
 const MAX_KEYS_IN_HEADLINE = 3;
 
@@ -26,21 +27,32 @@ const keyCursors = [];
 let openKey = null;
 /** Numbers the loads, so that a slow one cannot overwrite a later one. */
 let latestLoad = 0;
-/** @type {number | null} When to read the list again, or null while it is being read. */
-let reloadAt = 0;
+/** @type {number | null} When the list was last read, or null while it is being read. */
+let loadedAt = 0;
+/** The parked figures of the status that last caused a load. */
+let loadedFigures = "";
 
 /** @param {Page} page */
 export function displayParkedKeys(page) {
   const isHeadlineAboutKeys = ["parked", "halted", "blocked"].includes(page.problems[0]?.kind);
   find("#stuck").hidden = !isHeadlineAboutKeys || !page.parked.some(isFailing);
 
-  if (!page.parked.length) clear();
-  else if (reloadAt !== null && Date.now() >= reloadAt) load();
+  if (page.parked.length) loadIfDue(JSON.stringify(page.parked, ["event", "events", "code", "catching_up"]));
+  else clear();
+}
+
+/** @param {string} figures */
+function loadIfDue(figures) {
+  const interval = figures === loadedFigures ? UNCHANGED_RELOAD_INTERVAL_MS : CHANGED_RELOAD_INTERVAL_MS;
+  if (document.hidden || loadedAt === null || Date.now() < loadedAt + interval) return;
+
+  loadedFigures = figures;
+  load();
 }
 
 function clear() {
   latestLoad += 1;
-  reloadAt = 0;
+  loadedAt = 0;
   keyCursors.length = 0;
   openKey = null;
   for (const selector of ["#parked-keys", "#parked-error", "#stuck"]) patch(find(selector), []);
@@ -49,7 +61,7 @@ function clear() {
 async function load() {
   latestLoad += 1;
   const thisLoad = latestLoad;
-  reloadAt = null;
+  loadedAt = null;
   try {
     /** @type {KeyPage} */
     const keys = await ask(`parked/keys?${pageQuery(keyCursors)}`);
@@ -59,7 +71,7 @@ async function load() {
   } catch (error) {
     if (thisLoad === latestLoad) find("#parked-error").replaceChildren(...prose(`Cannot read the keys: ${describeError(error)}`));
   }
-  if (thisLoad === latestLoad) reloadAt = Date.now() + RELOAD_INTERVAL_MS;
+  if (thisLoad === latestLoad) loadedAt = Date.now();
 }
 
 /** @param {Cursors} cursors */

@@ -7,8 +7,11 @@ import { announce, button, counted, dateAndTime, factList, patch } from "./rende
 
 /** @import { ResendPlan, ResendProgress, ResendStatus } from "./types.js" */
 
-const ACTIVE_POLL_INTERVAL_MS = 500;
-/** How often to look for a resend that was started elsewhere. Each request opens a database connection. */
+/** Most counts end quickly, so the first poll for a plan comes early. */
+const FIRST_PLAN_POLL_MS = 500;
+const ACTIVE_POLL_INTERVAL_MS = 3000;
+const WAITING_POLL_INTERVAL_MS = 10_000;
+/** How often to look for a resend that was started elsewhere, or to retry after an error. Each request opens a database connection. */
 const IDLE_POLL_INTERVAL_MS = 30_000;
 const STATE_LABELS = { running: "Running", canceling: "Canceling", canceled: "Canceled", done: "Done" };
 
@@ -20,7 +23,7 @@ let isResendOpen = false;
 onSubmit(/** @type {HTMLFormElement} */ (find("#resend form")), showPlan);
 
 export async function displayResend() {
-  if (isPolling || (!isResendOpen && Date.now() < pollAt)) return;
+  if (isPolling || document.hidden || Date.now() < pollAt) return;
 
   isPolling = true;
   pollAt = Date.now() + IDLE_POLL_INTERVAL_MS;
@@ -28,6 +31,9 @@ export async function displayResend() {
     /** @type {ResendStatus} */
     const { resend } = await ask("resend");
     isResendOpen = resend?.state === "running" || resend?.state === "canceling";
+    const interval = resend?.waiting_for ? WAITING_POLL_INTERVAL_MS : ACTIVE_POLL_INTERVAL_MS;
+    // The operator may have started or canceled a resend meanwhile, which asks for an earlier poll.
+    if (isResendOpen) pollAt = Math.min(pollAt, Date.now() + interval);
     patch(find("#resend-progress"), resend ? describeProgress(resend) : []);
   } catch (error) {
     // Without an open resend, an unavailable database is reported only as a problem.
@@ -81,13 +87,15 @@ function askToStart(selection, plan) {
 async function submit(body) {
   /** @type {{number: number}} */
   const { number } = await ask("resend", body);
-  for (;;) {
+  for (let delay = FIRST_PLAN_POLL_MS; ; delay = ACTIVE_POLL_INTERVAL_MS) {
+    await new Promise((resolve) => setTimeout(resolve, delay));
+    if (document.hidden) continue;
+
     /** @type {ResendStatus} */
     const { request } = await ask("resend");
     if (request?.number !== number) throw new Error("Another request has replaced this one. Check the progress before you try again.");
     if (request.error) throw Object.assign(new Error(request.error.error), { fix: request.error.fix });
     if (request.plan) return request.plan;
-    await new Promise((resolve) => setTimeout(resolve, ACTIVE_POLL_INTERVAL_MS));
   }
 }
 
@@ -128,6 +136,7 @@ function askToCancel() {
   confirmAction({ title: "Cancel the resend?", content, confirmLabel: "Cancel resend" }, async () => {
     /** @type {{note: string | null}} */
     const { note } = await ask("resend/cancel", {});
+    pollAt = 0;
     announce(note ?? "Asked the relay to cancel the resend.");
   });
 }
