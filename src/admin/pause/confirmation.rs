@@ -92,6 +92,7 @@ async fn check(
     let mut confirmation = Confirmation::NoRelayRunning;
     let Members(members) = Members::read(session, set).await?;
     for member in members {
+        // A pending shard still waits for `reshard` to hand the outbox over, so it sends nothing.
         if !member.is_running || member.is_pending() {
             continue;
         }

@@ -4,7 +4,8 @@ use std::fmt;
 
 use tracing::field::{Field, Visit};
 
-/// Released fields that have an internal name or value. Their lines have plain fields for what an operator needs.
+/// Fields with an internal name or value, which are still logged because earlier releases had them. Other fields on the same
+/// log lines tell an operator what they need.
 const SUPERSEDED_FIELDS: [&str; 6] = ["again", "answer", "held_back", "pace", "unsettled", "was"];
 
 /// Wraps a visitor, and passes it the fields that are neither empty nor superseded.

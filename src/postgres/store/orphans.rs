@@ -19,7 +19,8 @@ pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     )
 }
 
-/// Empties the rows that the `drop` of an earlier release has left behind. The relay's role may not delete them.
+/// Empties the rows that the `drop` of an earlier release has left behind. The relay's role lacks `DELETE`, so this only
+/// clears the column `polled`, which holds their content.
 pub(super) async fn clear(session: &SqlSession) -> Result<(), Failure> {
     let context = "clearing unused rows of `pgoutbox.relay`";
     let is_orphan = is_orphan_sql(/* is_leaving */ "false");

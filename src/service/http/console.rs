@@ -1,7 +1,7 @@
 //! Authorizes and routes the requests with which an operator pauses sinks, resends events and lists parked events.
 //!
-//! Every GET is authorized like the web UI's data, and every POST like a skip, before its handler is chosen. A POST returns 202,
-//! because the relay carries it out later.
+//! Before a handler is chosen, a GET must be allowed to see events ([`page::authorize`]), and a POST to make changes
+//! ([`operator::authorize`]). A POST returns 202, because the relay carries it out later.
 
 use std::sync::Arc;
 

@@ -22,7 +22,7 @@ impl Queues {
         for (id, key) in &self.keys {
             if let Some(first) = self.first_place(*id)
                 && places.binary_search(&first).is_ok()
-                // This session does not retry a deferred key.
+                // This session does not retry a deferred key, whose stored events could overtake older, unread rows.
                 && !self.deferred.contains(id)
             {
                 let retry_at = now + self.time_until_retry(key, now.instant);
