@@ -115,7 +115,7 @@ function display(said) {
 function displayHeadline({ state, tone, text, fix: toType, since }, now, flow) {
   find("#now").dataset.tone = tone;
   find("#state b").textContent = flow;
-  find("#since").textContent = `${state} since ${clock(since)}, for ${duration((Date.parse(now) - Date.parse(since)) / 1000)}`;
+  find("#since").textContent = `relay state: ${state} since ${clock(since)}, for ${duration((Date.parse(now) - Date.parse(since)) / 1000)}`;
   write(find("#sentence"), text);
   find("#sentence").classList.toggle("long", text.length > 90);
   displayFix(toType);
@@ -254,7 +254,7 @@ async function parkedFacts({ event, text }) {
 }
 
 function displayParked(said) {
-  const { more_parked: more, gaps } = said;
+  const { more_parked: more } = said;
   const parked = said.parked.map((it) => ({ ...it, brief: withoutRepetition(it, said) }));
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
@@ -264,8 +264,8 @@ function displayParked(said) {
     (reason) => ask("parked", { skip: { filter: { ids: [it.event] }, reason, by: "" } }));
   const button = (it, what, text, act) =>
     make("button", { type: "button", "data-key": `${what} ${it.event}`, onclick: () => act(it).then(look) }, text);
-  // While events are parked, the causes directly follow the headline and any gaps.
-  const above = find(!parked.length ? "#events" : gaps.length > 1 ? "#gaps" : "#now");
+  // While events are parked, the causes directly follow the path of the events.
+  const above = find(parked.length ? "#flow" : "#events");
   const focused = document.activeElement;
   if (above.nextElementSibling !== find("#parked")) above.after(find("#parked"));
   if (focused !== document.activeElement) focused.focus({ preventScroll: true });

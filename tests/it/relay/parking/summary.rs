@@ -70,8 +70,8 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     let mut browser = open_web_ui(settings).await;
     let headline = "27 events are parked, 1 of them for other causes";
     browser.wait_for("#sentence", &[headline]).await;
-    // The section on parked events must directly follow `#now`, the summary of the relay's current state.
-    browser.wait_for("#now + #parked", &[&large_event_id, "touch ran"]).await;
+    // The section on parked events must directly follow `#flow`, the path of the events.
+    browser.wait_for("#flow + #parked", &[&large_event_id, "touch ran"]).await;
     browser.wait_for("#sinks .destination [data-label=Waiting]", &["26"]).await;
     let commands = browser.evaluate(COPYABLE_COMMANDS_JS).await;
     let first = &commands[0];

@@ -107,7 +107,7 @@ function keyRow({ key, queue, events, first }, openEvents) {
   };
   const summary = [counted(events, "event"), first.event_type, first.destination, `since ${dateAndTime(first.committed_at)}`];
   const row = make("div", { class: "key", "data-key": `key ${queue}` },
-    button("open", key ?? "(no key)", toggle, { "aria-expanded": String(isOpen) }), " ",
+    button("open", key === null ? "No key" : `Key ${key}`, toggle, { "aria-expanded": String(isOpen) }), " ",
     make("span", { class: "note" }, summary.filter(Boolean).join(" · ")));
   if (isOpen && openKey && openEvents) {
     row.append(...openEvents.events.map(eventRow), pager("events", openKey.cursors, openEvents.next));
