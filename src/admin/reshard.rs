@@ -21,8 +21,10 @@ use crate::config::{Config, PostgresConfig, Secret, Shard, SourceMode};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::setup::teardown::{self, DropTarget};
 use crate::postgres::store::members::Members;
+use crate::postgres::store::pause::StoredPauses;
 use crate::postgres::store::shards::{self, Handover};
 use crate::postgres::store::{StateFormat, no_relay_failure};
+use crate::primitives::advice::RESUME;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::unit::counted;
 use crate::report::teardown::DropStep;
@@ -81,7 +83,8 @@ pub async fn plan<'a>(
     };
     if from != options.target_count {
         // `validate` fails if the change is impossible, and otherwise returns the reason, if any, why the handover must wait.
-        plan.obstacle = plan.validate().await?;
+        let obstacle = plan.validate().await?;
+        plan.obstacle = plan.with_pauses(obstacle).await;
     }
     Ok(plan)
 }
@@ -197,7 +200,7 @@ impl ReshardPlan<'_> {
                 None => Handover::commit(session, &old, &new).await?,
                 obstacle => obstacle,
             };
-            let Some(obstacle) = obstacle else { break };
+            let Some(obstacle) = self.with_pauses(obstacle).await else { break };
             if last_reported_obstacle.as_ref() != Some(&obstacle) {
                 observer.report("waiting", &obstacle)?;
                 last_reported_obstacle = Some(obstacle);
@@ -210,6 +213,21 @@ impl ReshardPlan<'_> {
             &format!("from {} to {to}", counted(self.current_count.into(), "shard")),
         )?;
         self.drop_replaced(observer).await
+    }
+
+    /// Adds each paused sink to the reason why the handover waits, if there is one.
+    async fn with_pauses(&self, obstacle: Option<String>) -> Option<String> {
+        let mut reasons = vec![obstacle?];
+        let set = self.config.source.sharding.set_name.as_deref().unwrap_or_default();
+        // The pauses only explain the wait, so a failure to read them must not end it.
+        if let Ok(stored) = StoredPauses::read(&self.session, set).await {
+            for paused in stored.pauses.paused_sinks(&self.config.sinks) {
+                let sink = paused.sink.as_str();
+                let resume = RESUME.with_args(["--sink", sink]);
+                reasons.push(format!("sink `{sink}` is paused; to deliver its events: `{resume}`"));
+            }
+        }
+        Some(reasons.join("; "))
     }
 
     /// Cancels the pending set of `shard_count` shards, and drops its publications.

@@ -109,7 +109,7 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
             (relay_at_url(DEFAULT_RELAY_URL, /* config */ None)?, None)
         }
         None => {
-            let config = arguments.config.load()?;
+            let config = arguments.config.load().map_err(with_url_fix)?;
             if let Some(config) = config.postgres()
                 && config.selected_shards().len() > 1
             {
@@ -133,6 +133,11 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
         }
         Ok(ExitCode::SUCCESS)
     })
+}
+
+/// Suggests `--url` for a file that cannot be loaded, because a relay that has refused to reload it keeps running.
+fn with_url_fix(failure: Failure) -> Failure {
+    failure.fix("to ask a running relay without the file: `pgoutbox status --url http://HOST:PORT`")
 }
 
 /// The relay to query, and the format in which to print its status.

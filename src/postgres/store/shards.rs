@@ -93,11 +93,16 @@ pub async fn verify_count(
         Some(stored) if stored != wanted && members.pending_count() != Some(wanted) => {
             let stored_shards =
                 if stored == 1 { "1 shard".to_owned() } else { format!("{stored} shards") };
+            let next_step = if stored > 1 {
+                format!("run one relay per shard, with `--shard 0` to `--shard {}`", stored - 1)
+            } else {
+                "restart or reload the relay".to_owned()
+            };
             Err(Failure::fixable(format!(
                 "`{set}` is relayed by {stored_shards}, but this configuration has {wanted}"
             ))
             .fix(format!(
-                "set `source.postgres.shard: {{of: {stored}}}` and restart or reload the relay; or change the count: \
+                "set `source.postgres.shard: {{of: {stored}}}` and {next_step}; or change the count: \
                  `{RESHARD} --url ADMIN --to {wanted}`"
             )))
         }

@@ -13,7 +13,7 @@
 use super::context::Context;
 use super::parking::Parker;
 use super::unsettled::{Origin, Unsettled};
-use crate::primitives::advice::{PARKED_LIST, STATUS};
+use crate::primitives::advice::{PARKED_LIST, RESUME, STATUS};
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{
     FailedAttempt, ResendOutcome, ResendRejection, ResendResult, ResendTicket,
@@ -76,9 +76,9 @@ pub(super) fn on_blocked(
 
     if parker.waits_behind_outage(cx, event) {
         let failure = Failure::transient(
-            "events that an outage has delayed must be delivered first",
+            "events that a pause or an outage has delayed must be delivered first",
         )
-        .fix(format!("the resend then continues automatically; `{STATUS}` shows their progress"));
+        .fix(format!("the resend then continues automatically; `{STATUS}` shows their progress, and `{RESUME}` ends a pause"));
         // The resender gives up on a key that keeps failing while its destination works. Omitting `healthy_at` makes it
         // treat this attempt as part of an outage, and keep retrying.
         let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: true };
