@@ -7,6 +7,7 @@
 //! invalid defaults, and named types in any order. An invalid logical type is ignored, as the specification requires.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::LazyLock;
 
 use serde_json::Value;
 
@@ -328,10 +329,11 @@ fn require_distinct<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), S
 fn without_comments(text: &str) -> String {
     // This matches a JSON string (group 1), a line comment or a block comment. Strings are matched so that comment
     // markers inside them are left alone.
-    let tokens = regex::Regex::new(r#"(?s)("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/"#);
+    static TOKENS: LazyLock<Result<regex::Regex, regex::Error>> =
+        LazyLock::new(|| regex::Regex::new(r#"(?s)("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/"#));
     let replace = |token: &regex::Captures<'_>| match token.get(1) {
         Some(string) => string.as_str().to_owned(),
         None => token.get_match().as_str().replace(|character| character != '\n', " "),
     };
-    tokens.map_or(text.into(), |regex| regex.replace_all(text, replace)).into_owned()
+    TOKENS.as_ref().map_or(text.into(), |regex| regex.replace_all(text, replace)).into_owned()
 }
