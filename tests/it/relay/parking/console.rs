@@ -67,6 +67,8 @@ async fn replay_a_key(fixture: &mut Fixture, browser: &mut Browser) {
     assert_eq!(fixture.reader.read_to_end().len(), records_before, "the plan has sent an event");
 
     browser.activate(CONFIRM_BUTTON).await;
+    // The progress can appear while the modal dialog, which keeps the focus, still polls for its own answer.
+    browser.wait_for("body:not(:has(dialog[open]))", &[]).await;
     browser.wait_for("#resend-progress", &["Done: sent 1 of 1 event"]).await;
     assert!(fixture.reader.read_to_end().len() > records_before);
 }
