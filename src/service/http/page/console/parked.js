@@ -29,7 +29,7 @@ let openKey = null;
 let latestLoad = 0;
 /** @type {number | null} When the list was last read, or null while it is being read. */
 let loadedAt = 0;
-/** The parked figures of the status that last caused a load. */
+/** The descriptions of the parked events at the last load. They also change when events move from memory to the table. */
 let loadedFigures = "";
 
 /** @param {Page} page */
@@ -37,7 +37,7 @@ export function displayParkedKeys(page) {
   const isHeadlineAboutKeys = ["parked", "halted", "blocked"].includes(page.problems[0]?.kind);
   find("#stuck").hidden = !isHeadlineAboutKeys || !page.parked.some(isFailing);
 
-  if (page.parked.length) loadIfDue(JSON.stringify(page.parked, ["event", "events", "code", "catching_up"]));
+  if (page.parked.length) loadIfDue(JSON.stringify(page.parked, ["text"]));
   else clear();
 }
 
