@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::connect::Connector;
 use super::error::{AmqpErrorContext, is_access_denied};
@@ -26,6 +26,10 @@ const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two attempts once the token has expired.
 const OVERDUE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// For this long after a login, a password that states no expiry counts as valid. A single-use password fails every test login,
+/// so a missing permission would otherwise cause endless reconnects, and never be reported.
+const MIN_PASSWORD_LIFETIME: Duration = Duration::from_secs(30);
+
 /// The secret of one connection, and the means to test a secret on the same server.
 #[derive(Debug)]
 pub(super) struct Credentials {
@@ -33,11 +37,12 @@ pub(super) struct Credentials {
     server: AmqpUrl,
     /// The password or token that the broker has last accepted for the connection.
     secret: Mutex<Secret>,
+    logged_in_at: Instant,
 }
 
 impl Credentials {
     pub(super) fn new(connector: Connector, server: AmqpUrl, secret: Secret) -> Self {
-        Self { connector, server, secret: Mutex::new(secret) }
+        Self { connector, server, secret: Mutex::new(secret), logged_in_at: Instant::now() }
     }
 
     pub(super) fn current_secret(&self) -> Secret {
@@ -51,8 +56,9 @@ impl Credentials {
         secret: &Secret,
         error_context: &AmqpErrorContext,
     ) -> bool {
-        let can_expire = is_jwt(secret) || self.connector.rotating_password().is_some();
-        if !can_expire {
+        let is_old_password = self.connector.rotating_password().is_some()
+            && self.logged_in_at.elapsed() >= MIN_PASSWORD_LIFETIME;
+        if !is_jwt(secret) && !is_old_password {
             return false;
         }
         match self.connector.test_login(&self.server, secret, error_context).await {
