@@ -61,7 +61,7 @@ async fn a_locked_receipt_table_exempts_only_the_rows_settled_meanwhile(server: 
     // The exemption survives an update of the rows.
     outbox.run_sql("UPDATE outbox SET payload = 'erased'").await;
     outbox.assert_exit_and_output("audit", 0, &[]);
-    outbox.assert_exit_and_output("trace 2", 0, &["is exempt"]);
+    outbox.assert_exit_and_output("trace 2", 0, &["receipts of that time were lost"]);
 
     // Without any receipts, the audit lists exactly the rows that are not exempt: the first and the last.
     outbox.run_sql("DELETE FROM pgoutbox.receipts").await;
