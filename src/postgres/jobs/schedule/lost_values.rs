@@ -2,11 +2,16 @@
 //!
 //! In the outbox, such a row would look new, and be sent with NULL. It therefore stays in the schedule table. So do all later rows,
 //! because the lost value may be the key.
+//!
+//! The outbox's column history reveals a migration of both tables. `layout.sql` infers one of the schedule table alone from the catalog.
 
 use serde::Deserialize;
 
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
+use crate::config::{PostgresConfig, RouteConfig, TemplateText};
+use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 /// Lists the columns that have lost a value in the first due rows. Its limit exceeds the rows that one round moves to the outbox.
@@ -30,7 +35,7 @@ impl ScheduleTable {
         &self,
         session: &SqlSession,
     ) -> Result<Option<String>, Failure> {
-        if self.described_outbox().is_none_or(|outbox| outbox.replacement_columns().is_empty()) {
+        if self.described_outbox().is_none() {
             return Ok(None);
         }
         let sql = self.sql("SELECT lost_columns_sql FROM ($layout$) AS layout");
@@ -49,9 +54,15 @@ impl ScheduleTable {
         let affected: Vec<AffectedColumn> =
             session.fetch(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await?;
 
+        if affected.is_empty() {
+            return Ok(None);
+        }
+
         let mut columns = outbox.replacement_columns();
         columns.retain(|column| affected.iter().any(|it| it.name == column.name));
-        let Some(failure) = outbox.lost_values_failure(&columns) else { return Ok(None) };
+        let Some(failure) = outbox.lost_values_failure(&columns) else {
+            return Ok(Some(self.readded_columns_failure(&affected)));
+        };
         let names: Vec<_> = columns.iter().map(|column| format!("`{}`", column.name)).collect();
         let problem = format!(
             "due rows have no value for {}, which a migration has replaced",
@@ -61,4 +72,56 @@ impl ScheduleTable {
         let fix = failure.known_fix().unwrap_or_default().to_owned();
         Ok(Some(self.obstacle_failure(&problem).fix(fix)))
     }
+
+    /// Describes columns that only the schedule table has replaced. The printed `UPDATE` makes all rows newer than that migration.
+    fn readded_columns_failure(&self, affected: &[AffectedColumn]) -> Failure {
+        let mut names: Vec<_> =
+            affected.iter().map(|column| format!("`{}`", column.name)).collect();
+        names.sort();
+        let names = names.join(" and ");
+        let problem = format!(
+            "due rows have no value for {names}, which a migration has replaced in the schedule table"
+        );
+        let table = self.name.sql();
+        self.obstacle_failure(&problem).fix(format!(
+            "fill in {names} in the older rows; or to send them with NULL or the default, run \
+             `UPDATE {table} SET deliver_at = deliver_at` (events whose key has changed are not kept in order)"
+        ))
+    }
+}
+
+/// Returns the columns that make up an event, its route or its key, except those for which `former_columns` accepts NULL.
+pub(super) fn event_columns(outbox: &Table, source: &PostgresConfig) -> Vec<String> {
+    let mut indexes = Vec::new();
+    for role in Role::ALL {
+        if let RoleSource::Column(index) = outbox.shape.role(role) {
+            indexes.push(*index);
+        }
+    }
+
+    let table = format!("{}.{}", outbox.config.schema, outbox.config.table);
+    let routes = source.routes.iter().filter(|route| route.matches_table(&table));
+    let required =
+        routes.clone().flat_map(RouteConfig::required_columns).map(|(reference, ..)| reference);
+    let optional = routes
+        .flat_map(|route| route.trace_context.iter().chain(&route.headers_from))
+        .flat_map(TemplateText::column_names);
+    let order_by = outbox.config.order_by.iter().map(String::as_str);
+    for reference in required.chain(optional).chain(order_by) {
+        // A reference can be quoted, or name a JSON member, as `metadata.region` does.
+        let before_member = reference.split_once('.').map_or(reference, |(column, _)| column);
+        let names = [reference, before_member].map(|name| name.trim_matches('"'));
+        indexes.extend(names.into_iter().find_map(|name| outbox.shape.column_index(name)));
+    }
+
+    let columns = indexes.into_iter().filter_map(|index| outbox.shape.columns.get(index));
+    columns.map(|column| column.name.clone()).filter(|name| !accepts_null(outbox, name)).collect()
+}
+
+/// Whether the chain of predecessors that `former_columns` gives for `name` ends in `null`. A cycle is cut off.
+fn accepts_null(outbox: &Table, name: &str) -> bool {
+    let former_columns = &outbox.config.former_columns;
+    std::iter::successors(Some(name), |name| former_columns.get(*name)?.as_deref())
+        .take(former_columns.len())
+        .any(|name| former_columns.get(name) == Some(&None))
 }

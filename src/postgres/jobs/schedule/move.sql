@@ -33,6 +33,10 @@ BEGIN
     IF layout.obstacle IS NOT NULL THEN
         RAISE USING MESSAGE = layout.obstacle;
     END IF;
+    -- A migration of the schedule table has outdated the check for lost values in `select.sql`. The next round repeats it.
+    IF layout.lost_columns_sql IS DISTINCT FROM $checked_lost_columns$ THEN
+        RETURN;
+    END IF;
 
     -- The outbox's triggers expect the usual settings, and a deferred constraint must fail its row instead of the commit.
     SET LOCAL search_path TO DEFAULT;

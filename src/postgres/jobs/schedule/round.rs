@@ -211,6 +211,8 @@ impl MoveRound<'_> {
     fn move_sql(&self, key: &str, probed_position: &str, lost_columns: Option<&str>) -> String {
         let select = self.sql(&SELECT.replace("$probed$", probed_position), key);
         let select = select.replace("$lost_columns$", lost_columns.unwrap_or("'{}'::text[]"));
+        let checked = lost_columns.map_or_else(|| "NULL".to_owned(), literal);
+        let move_rows = self.sql(MOVE, key).replace("$checked_lost_columns$", &checked);
         format!(
             "SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
@@ -223,7 +225,7 @@ impl MoveRound<'_> {
             literal(self.start.blocked_keys.as_deref().unwrap_or("{}")),
             do_block(&select),
             self.move_limits().local_sql(),
-            do_block(&self.sql(MOVE, key)),
+            do_block(&move_rows),
             self.sql("$elapsed$", key),
         )
     }

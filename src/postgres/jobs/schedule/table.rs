@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
+use super::lost_values::event_columns;
 use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
 use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::{Limits, QuerySetting, SqlSession};
@@ -76,6 +77,8 @@ pub struct ScheduleTable {
     role: Option<String>,
     /// The outbox as the catalog describes it. It is `None` if it has not been read, or the outbox does not exist.
     described_outbox: Option<Arc<Table>>,
+    /// The columns of the described outbox whose values a scheduled row must not lose.
+    event_columns: Vec<String>,
 }
 
 impl ScheduleTable {
@@ -89,6 +92,7 @@ impl ScheduleTable {
                 allows_published,
                 role: None,
                 described_outbox: None,
+                event_columns: Vec::new(),
             })
         };
         source.tables.iter().filter_map(schedule_of).collect()
@@ -114,6 +118,8 @@ impl ScheduleTable {
         }
         self.described_outbox =
             Box::pin(Catalog::read_table(session, source, &self.outbox)).await?;
+        self.event_columns =
+            self.described_outbox().map(|outbox| event_columns(outbox, source)).unwrap_or_default();
         Ok(())
     }
 
@@ -269,6 +275,7 @@ impl ScheduleTable {
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
                 ("$described_columns$", &text_array(described_columns)),
+                ("$event_columns$", &text_array(&self.event_columns)),
                 ("$replaced_names$", &text_array(replaced.iter().map(|it| it.name))),
                 ("$replaced_keys$", &text_array(replaced_keys)),
                 ("$replaced_times$", &text_array(replaced_times)),

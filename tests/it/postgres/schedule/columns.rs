@@ -10,6 +10,8 @@ on_postgres!(
     scheduled_rows_follow_renamed_columns,
     scheduled_rows_wait_for_the_fix_of_a_replaced_column,
     scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted,
+    rows_wait_for_a_column_that_only_the_schedule_has_replaced,
+    genuine_nulls_do_not_stop_the_schedule,
     a_reused_column_name_does_not_receive_scheduled_values
 );
 
@@ -118,6 +120,56 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
             assert_eq!(wait_for_event_types(&mut relay, 2).await, ["old", "new"]);
         }
     }
+}
+
+async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Server) {
+    for (default, accepts_default) in [("NULL", false), ("'unknown'", true)] {
+        let fixture = Fixture::initialized(server).await;
+        fixture.add_events("old,pending", "1 day").await;
+        fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP event_type, ADD event_type text DEFAULT {default}")).await;
+        fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() - interval '1 min' WHERE schedule_id = 1")).await;
+        fixture.add_events("new", "0").await;
+
+        let mut relay = Relay::start(&fixture.settings);
+        relay.wait_for_log(&["scheduled events are delayed", "no value for `event_type`"]).await;
+        let obstacle = wait_for_problem(&mut relay, "schedule_failed").await;
+        assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
+
+        if accepts_default {
+            let spans = code_spans(obstacle["fix"].as_str().unwrap());
+            fixture.run_sql(spans.last().unwrap()).await;
+            assert_eq!(wait_for_event_types(&mut relay, 2).await, ["unknown", "new"]);
+        } else {
+            fixture
+                .run_sql(&format!(
+                    "UPDATE {SCHEDULE_TABLE} SET event_type = 'old' WHERE schedule_id = 1"
+                ))
+                .await;
+            assert_eq!(wait_for_event_types(&mut relay, 2).await, ["old", "new"]);
+        }
+    }
+}
+
+async fn genuine_nulls_do_not_stop_the_schedule(server: Server) {
+    let outbox = "CREATE TABLE outbox (
+        id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, payload jsonb, unused text,
+        created_at timestamptz NOT NULL DEFAULT now(), seq bigserial)";
+    let fixture = Fixture::with_setup_sql(server, outbox, |settings| settings).await;
+    // The row is newer than the replaced key, no event depends on `unused`, and `event_type` is new in both tables.
+    for statement in [
+        format!("ALTER TABLE {SCHEDULE_TABLE} DROP aggregate_id, ADD aggregate_id text"),
+        format!(
+            "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, deliver_at) VALUES ('order', now())"
+        ),
+        format!("ALTER TABLE {SCHEDULE_TABLE} DROP unused, ADD unused text"),
+        "ALTER TABLE outbox ADD event_type text".to_owned(),
+        format!("ALTER TABLE {SCHEDULE_TABLE} ADD event_type text"),
+    ] {
+        fixture.run_sql(&statement).await;
+    }
+
+    let mut relay = Relay::start(&fixture.settings);
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, [Value::Null]);
 }
 
 async fn a_reused_column_name_does_not_receive_scheduled_values(server: Server) {
