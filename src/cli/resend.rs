@@ -319,13 +319,14 @@ impl ResendArgs {
         }
     }
 
-    /// Makes the running relay check for a stored request now. If this fails, the request waits for the next start or reload.
+    /// Makes the running relay check for a stored request now. If this fails, the request waits for its next periodic check.
     async fn notify_relay(&self, config: &Config) -> Result<(), Failure> {
         // The relay's endpoint for parked events also receives this notification.
         let request = async {
             RelayClient::new(config, &self.url)?.send_request(&ParkedRequest::Resend).await
         };
-        let consequence = "the request stays pending until a relay is started or reloaded";
+        let consequence =
+            "the request stays pending until an active relay finds it in the database";
         // `while_doing` puts the consequence before the failure's message.
         request.await.map(drop).map_err(|failure| failure.while_doing(consequence))
     }

@@ -44,7 +44,7 @@ use crate::outbox::Position;
 use crate::postgres::client::{
     self, Connector, HasSqlState as _, Settings, SqlSession, SqlState, functions,
 };
-use crate::postgres::jobs::resend;
+use crate::postgres::jobs::resend::{self, ResendSignal};
 use crate::postgres::preflight::recovery;
 use crate::postgres::preflight::{Preflight, PreflightPurpose, check_reload, preflight};
 use crate::postgres::replication::publication;
@@ -75,6 +75,8 @@ pub struct Postgres {
     pub settings: Settings,
     /// Passes the stored pauses to the relay. The monitor shares it.
     pub pauses: PauseFollower,
+    /// Lets the monitor wake the resend worker of the current session.
+    pub resend_signal: ResendSignal,
     /// How the previous session failed. If this is `None`, the next stream starts at the slot's position.
     failed_session: Option<FailedSession>,
     /// The last session whose failure was not transient. It is kept until a stream gets past that failure.
@@ -246,6 +248,7 @@ impl Postgres {
             source: config.source.clone(),
             settings: Settings::from_config(config)?,
             pauses: PauseFollower::new(&config.source),
+            resend_signal: ResendSignal::default(),
             failed_session: None,
             setback: None,
             standby: Standby::default(),
@@ -405,7 +408,9 @@ impl Postgres {
             StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
 
         let connector = Connector::new(config, &self.settings);
-        let resender = resend::worker::start(session, &connector, config, holder.clone()).await?;
+        let signal = self.resend_signal.clone();
+        let resender =
+            resend::worker::start(session, &connector, config, holder.clone(), signal).await?;
         let store = store::worker::start(
             &connector,
             config.source.clone(),

@@ -8,6 +8,7 @@
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
 //! relay that stands by, is halted or cannot start. Before each sample, it also rereads the pauses of the sinks.
+//! If a sample finds an open resend, the monitor wakes the resend worker.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
@@ -52,6 +53,7 @@ pub use report::{HoldingTransaction, SlotReport, SlotStatistics, WalHolder, Wals
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
 use crate::postgres::client::{Connector, RenewedSession, Settings, SqlSession, connect};
+use crate::postgres::jobs::resend::ResendSignal;
 use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::{self, StandbySlot};
 use crate::postgres::replication::walsender::matching_standby_name;
@@ -99,6 +101,7 @@ struct MonitorTarget {
     settings: Settings,
     relay: Receiver<RelayStatus>,
     pauses: PauseFollower,
+    resend_signal: ResendSignal,
 }
 
 impl SlotMonitor {
@@ -108,8 +111,10 @@ impl SlotMonitor {
         settings: &Settings,
         relay: Receiver<RelayStatus>,
         pauses: PauseFollower,
+        resend_signal: ResendSignal,
     ) -> Self {
-        let (targets, target) = watch::channel(MonitorTarget::of(config, settings, relay, pauses));
+        let (targets, target) =
+            watch::channel(MonitorTarget::of(config, settings, relay, pauses, resend_signal));
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &target.borrow()).run(target.clone()));
         Self { reports, targets }
@@ -123,8 +128,15 @@ impl SlotMonitor {
         settings: &Settings,
         relay: Receiver<RelayStatus>,
         pauses: PauseFollower,
+        resend_signal: ResendSignal,
     ) {
-        self.targets.send_replace(MonitorTarget::of(config, settings, relay, pauses));
+        self.targets.send_replace(MonitorTarget::of(
+            config,
+            settings,
+            relay,
+            pauses,
+            resend_signal,
+        ));
     }
 }
 
@@ -134,8 +146,9 @@ impl MonitorTarget {
         settings: &Settings,
         relay: Receiver<RelayStatus>,
         pauses: PauseFollower,
+        resend_signal: ResendSignal,
     ) -> Self {
-        Self { config: config.clone(), settings: settings.clone(), relay, pauses }
+        Self { config: config.clone(), settings: settings.clone(), relay, pauses, resend_signal }
     }
 
     /// Returns whether the samples of the target `before` can be compared with this one's.
@@ -296,10 +309,15 @@ impl Monitor {
 
             // The state is read first, because it may change while the server answers.
             let state = relay.borrow().state.name();
-            match &slot_sampler {
-                Some(sampler) => self.sample_slot(target, session, sampler).await?,
-                None => self.sample_polled_tables(target, session).await?,
+            let sampled = match &slot_sampler {
+                Some(sampler) => self.sample_slot(target, session, sampler).await,
+                None => self.sample_polled_tables(target, session).await,
+            };
+            // A resend must start even if a later query of the sample has failed.
+            if self.tables.resend.is_some() {
+                target.resend_signal.wake_idle_worker();
             }
+            sampled?;
             *failures = 0;
 
             // A failed renewal affects every connection of the relay alike, so only the monitor reports it.
@@ -363,6 +381,7 @@ impl Monitor {
             gaps,
             backfill: self.tables.backfill,
             receipts: self.tables.receipts.clone(),
+            resend: self.tables.resend.clone(),
             incomplete_keys: self.tables.incomplete_keys.clone(),
             columns: self.tables.columns.report.clone(),
             schedules: self.tables.schedules.clone(),
@@ -456,6 +475,7 @@ impl Monitor {
             }
         }
 
+        report.resend.clone_from(&self.tables.resend);
         report.incomplete_keys.clone_from(&self.tables.incomplete_keys);
         report.receipts.clone_from(&self.tables.receipts);
         report.columns.clone_from(&self.tables.columns.report);

@@ -27,6 +27,7 @@ impl Monitor {
                 &postgres.settings,
                 relay.status(),
                 postgres.pauses.clone(),
+                postgres.resend_signal.clone(),
             )),
             #[cfg(feature = "cassandra")]
             AnyBackend::Cassandra(cassandra) => {
@@ -52,6 +53,7 @@ impl Monitor {
                     &postgres.settings,
                     relay.status(),
                     postgres.pauses.clone(),
+                    postgres.resend_signal.clone(),
                 );
             }
             #[cfg(feature = "cassandra")]

@@ -14,7 +14,7 @@
 //! | `visible` | Waits until SQL queries see the transactions that the slot has already streamed |
 //! | `delivered` | Keeps resent rows from overtaking earlier rows that the relay has not delivered yet |
 //! | `force` | Ends a canceled resend without waiting for its relay, for `resend --cancel --force` |
-//! | `status` | Describes the incomplete keys for `pgoutbox status` and the alerts |
+//! | `status` | Describes the open job and the incomplete keys for `pgoutbox status` and the alerts |
 
 pub mod machine;
 mod filter;
@@ -34,4 +34,5 @@ pub use crate::postgres::store::resend_job::{
 };
 pub use force::force_cancel;
 pub use rows::{ResendTable, ResendTotals};
-pub use status::IncompleteStatus;
+pub use status::{IncompleteStatus, OpenResend};
+pub use worker::ResendSignal;

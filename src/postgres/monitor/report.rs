@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::backfill::BackfillProgress;
 use super::columns::ColumnReport;
 use crate::postgres::client::ManagedServer;
-use crate::postgres::jobs::resend::IncompleteStatus;
+use crate::postgres::jobs::resend::{IncompleteStatus, OpenResend};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::StandbySlot;
@@ -82,6 +82,8 @@ pub struct SlotReport {
     /// The results of the audit. It is `None` if the relay does not require receipts, unless an audit has already found rows without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resend: Option<OpenResend>,
     #[serde(skip_serializing_if = "IncompleteStatus::is_empty")]
     pub incomplete_keys: IncompleteStatus,
     /// The status of each schedule table, in which events wait until they are due.

@@ -12,7 +12,7 @@ use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
 use super::columns::ColumnMonitor;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
-use crate::postgres::jobs::resend::IncompleteStatus;
+use crate::postgres::jobs::resend::{self, IncompleteStatus, OpenResend};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::source::poll::{Backlog, BacklogCounter};
 use crate::postgres::store::StoredState;
@@ -36,6 +36,7 @@ pub(super) struct TableMonitor {
     cached_gaps: Option<CachedGaps>,
     /// The audit's results. `None` while receipts are disabled and no row is known to lack one.
     pub(super) receipts: Option<ReceiptStatus>,
+    pub(super) resend: Option<OpenResend>,
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
     pub(super) columns: ColumnMonitor,
@@ -69,10 +70,12 @@ impl TableMonitor {
         self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
         let Some(stored) = StoredState::read(session, slot).await? else {
             self.backfill = None;
+            self.resend = None;
             return Ok((Vec::new(), None));
         };
 
         self.budget = Some(SlotBudget::new(config, Some(&stored)));
+        self.read_resend(session, slot).await;
         self.read_receipts(session, &stored).await;
         self.incomplete_keys =
             IncompleteStatus::of(&incomplete::read(session, stored.set_name()).await?);
@@ -151,6 +154,13 @@ impl TableMonitor {
         };
         let gaps = self.cached_gaps.as_ref().map(|cached| cached.gaps.clone()).unwrap_or_default();
         Ok((gaps, backlog))
+    }
+
+    async fn read_resend(&mut self, session: &SqlSession, slot: &str) {
+        match resend::read(session, slot).await {
+            Ok(job) => self.resend = job.and_then(OpenResend::of),
+            Err(failure) => debug!(%failure, "cannot check for a resend"),
+        }
     }
 
     /// Reads the audit's results into `self.receipts`, while receipts are enabled or some rows are known to lack one.

@@ -299,11 +299,7 @@ pub async fn save_fenced(
     edits: &[IncompleteEdit],
 ) -> Result<JobState, Failure> {
     let transaction = StateTransaction::begin(session, &holder.slot).await?;
-    let ownership_check = format!("SELECT WHERE {}", holder.has_epoch_sql());
-    let is_owner = session.query_opt(ERROR_CONTEXT, &ownership_check, &[]).await?.is_some();
-    if !is_owner {
-        return Err(Failure::transient("another relay holds the slot").code(EPOCH_LOST));
-    }
+    check_epoch(session, holder).await?;
 
     let state = match job {
         Some(job) => save(session, &holder.slot, job).await?,
@@ -313,6 +309,16 @@ pub async fn save_fenced(
     // This commits the statements above, without writing the relay's state.
     transaction.commit_without_saving().await?;
     Ok(state)
+}
+
+/// Fails if another session has taken over from `holder`.
+pub async fn check_epoch(session: &SqlSession, holder: &EpochHolder) -> Result<(), Failure> {
+    let ownership_check = format!("SELECT WHERE {}", holder.has_epoch_sql());
+    let is_owner = session.query_opt(ERROR_CONTEXT, &ownership_check, &[]).await?.is_some();
+    if !is_owner {
+        return Err(Failure::transient("another relay holds the slot").code(EPOCH_LOST));
+    }
+    Ok(())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -196,7 +196,7 @@ fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedReques
 }
 
 /// Returns the failure with which a standby refuses a request. `holder` describes the active instance.
-pub(super) fn standby_failure(holder: &str) -> Failure {
+fn standby_failure(holder: &str) -> Failure {
     Failure::transient(format!("this relay is in standby: the source is held by {holder}"))
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }

@@ -1,8 +1,7 @@
 //! Handles `POST /resend`, `POST /resend/cancel` and `GET /resend` with the code of `pgoutbox resend`.
 //!
 //! Counting the events can outlast an HTTP connection, so a request runs in the background, and the client polls for its
-//! outcome. A relay reads a stored resend only when it is woken, and the endpoint can wake only its own. A standby therefore
-//! starts no resend, and with PostgreSQL a shard resends only its own keys.
+//! outcome. A request covers all shards, and a standby accepts it too, because each active relay finds the stored resend itself.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -12,26 +11,21 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use super::EndpointState;
-use super::command::{for_own_shard, run_command};
-use super::operator::standby_failure;
+use super::command::run_command;
 use super::trace::LOOKUP_TIMEOUT;
 #[cfg(feature = "cassandra")]
 use crate::admin::cassandra::GroupResends;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore, is_no_resend};
 use crate::config::{Config, SourceConfig};
-use crate::primitives::advice::RESEND;
-use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::failure::Failure;
 use crate::relay::control::{ParkedError, ParkedRequest};
-use crate::relay::report::state::State;
 use crate::report::resend::ResendStatus;
 use crate::service::status::Status;
 
 /// The time limit of counting, so that a request that hangs cannot block later ones.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-const WAKE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_LISTED_DESTINATIONS: usize = 50;
 
 /// The options of `pgoutbox resend`, without the redirects, with which a client could divert payloads.
@@ -115,16 +109,12 @@ impl ResendBody {
 pub(super) fn start(body: ResendBody, endpoint: &EndpointState) -> Result<Value, Failure> {
     let is_dry_run = body.dry_run;
     let action = ResendAction::Plan { options: Box::new(body.into_options()?), is_dry_run };
-    let status = endpoint.status.borrow().clone();
-    if !is_dry_run && let State::Standby { holder } = status.relay().state {
-        return Err(standby_failure(&holder));
-    }
 
     let mut report = register_request(&endpoint.resend_request)?;
     let answer = json!({"number": report.number});
     let latest = Arc::clone(&endpoint.resend_request);
     let current_status = endpoint.status.clone();
-    let config = status.config;
+    let config = Arc::clone(&endpoint.status.borrow().config);
     tokio::spawn(async move {
         match run(action, config, COUNT_TIMEOUT).await {
             Ok(plan) => {
@@ -194,20 +184,11 @@ fn is_counting(request: &ResendRequestReport) -> bool {
     request.state == ResendRequestState::Counting
 }
 
-/// Makes the relay read the stored resend. It keeps trying while the relay is busy, reconnecting or reloading.
+/// Makes this process's relay read the stored resend now, instead of at its next periodic check.
 async fn wake_relay(current_status: watch::Receiver<Status>) {
-    loop {
-        let status = current_status.borrow().clone();
-        let Err(failure) = status.requests.send_request(ParkedRequest::Resend).await else {
-            return;
-        };
-        let is_standby = matches!(status.relay().state, State::Standby { .. });
-        let has_endpoint_stopped = current_status.has_changed().is_err();
-        if is_standby || has_endpoint_stopped || failure.class() != FailureClass::Transient {
-            tracing::warn!(%failure, "cannot notify the active relay of a resend; `{RESEND}` does so");
-            return;
-        }
-        sleep(WAKE_RETRY_INTERVAL).await;
+    let status = current_status.borrow().clone();
+    if let Err(failure) = status.requests.send_request(ParkedRequest::Resend).await {
+        tracing::debug!(%failure, "the resend waits for the active relay's next check");
     }
 }
 
@@ -218,7 +199,8 @@ async fn run(
     time_limit: Duration,
 ) -> Result<Value, Failure> {
     let command = move || async move {
-        let config = for_own_shard(&config);
+        // The `--shard` with which this process was started must not narrow the request.
+        let config = Config { shard_flag: None, ..Config::clone(&config) };
         match &config.source {
             SourceConfig::Postgres(source) => {
                 let jobs = Box::pin(ResendJobs::open(&config.for_postgres(source))).await?;
@@ -241,11 +223,7 @@ async fn execute(
 ) -> Result<Value, Failure> {
     match action {
         ResendAction::Plan { options, is_dry_run } => {
-            let plan = jobs.plan(&options).await.map_err(|failure| match shard_note(config) {
-                Some(note) if failure.known_fix().is_none() => failure.fix(note),
-                _ => failure,
-            })?;
-            let plan = plan.ok_or_else(invalid_selection)?;
+            let plan = jobs.plan(&options).await?.ok_or_else(invalid_selection)?;
             if plan.forecast.sendable == 0 {
                 return Err(nothing_sendable(&plan));
             }
@@ -275,8 +253,6 @@ fn describe_plan<R>(plan: &ResendPlan<R>, config: &Config) -> Value {
             json!({"sink": sink, "destination": count.routed.name(), "events": count.events}),
         );
     }
-    let mut notes = plan.notes.clone();
-    notes.extend(shard_note(config));
     json!({
         "events": plan.events,
         "keys": plan.keys,
@@ -286,7 +262,7 @@ fn describe_plan<R>(plan: &ResendPlan<R>, config: &Config) -> Value {
         "uncertain": forecast.uncertain,
         "later_events": forecast.later_events,
         "destinations": destinations,
-        "notes": notes,
+        "notes": plan.notes,
     })
 }
 
@@ -309,14 +285,6 @@ fn describe_progress(resend: &ResendStatus) -> Value {
         "incomplete_keys": progress.stopped,
         "waiting_for": progress.waits,
         "ended_at": progress.ended_at,
-    })
-}
-
-/// Says that the request leaves out the other shards, if it does.
-fn shard_note(config: &Config) -> Option<String> {
-    let shard = config.source.postgres()?.sharding.own_shard;
-    (shard.count > 1).then(|| {
-        format!("this covers only the keys of shard {}; use `{RESEND}` for all shards", shard.index)
     })
 }
 

@@ -12,6 +12,7 @@ mod slot;
 mod short;
 
 use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusLine, StatusSnapshot, Tone};
+use crate::postgres::jobs::resend::OpenResend;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::Advice;
@@ -44,6 +45,7 @@ pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) 
         held_by_line(&status.relay),
     ]);
     lines.extend(parked::lines(status));
+    lines.extend(status.monitor.resend.iter().map(|resend| resend_line(resend, &status.relay)));
     lines.extend(status.monitor.receipts.iter().flat_map(receipt_lines));
     lines.extend(slot::lines(status));
     lines.extend(status.relay.sinks.iter().flat_map(|sink| sink_lines(&status.relay, sink)));
@@ -145,6 +147,23 @@ fn gap_lines(gaps: &RankedGaps<'_>, skipped_gaps: usize) -> Vec<StatusLine> {
     }
     lines.extend(gaps.describe_omitted(MAX_LISTED_GAPS).map(|text| StatusLine::new("gaps", text)));
     lines
+}
+
+/// Shows how far a resend has come, and what can hold it up.
+fn resend_line(resend: &OpenResend, relay: &RelayStatus) -> StatusLine {
+    let mut parts = vec![format!("sent {} of {}", resend.sent, counted(resend.events, "event"))];
+    if resend.is_canceled {
+        parts.push("canceling".to_owned());
+    }
+    // The stored resend does not say which sinks its remaining events go to.
+    for pause in &relay.paused {
+        parts.push(format!("any for sink `{}` wait until it is resumed", pause.sink));
+    }
+    if let Some(reason) = &resend.waiting_for {
+        parts.push(format!("waiting: {reason}"));
+    }
+    let tone = if resend.waiting_for.is_some() { Tone::Warning } else { Tone::Plain };
+    StatusLine::new("resend", parts.join("; ")).with_tone(tone)
 }
 
 fn receipt_lines(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {

@@ -1,15 +1,43 @@
-//! Describes the incomplete keys for `pgoutbox status` and the alerts, and tells the operator how to repair them.
+//! Describes the open resend and the incomplete keys for `pgoutbox status` and the alerts, and tells the operator how to repair
+//! those keys.
 
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry};
+use crate::postgres::store::resend_job::ResendJob;
 use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::unit::counted;
 
 /// How many entries a message names.
 const MAX_EXAMPLES: usize = 3;
+
+/// One shard's part of a resend that has not ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenResend {
+    pub events: u64,
+    pub sent: u64,
+    pub is_canceled: bool,
+    /// The failure that the resend is retrying, with its fix. An event that is queued for a paused sink causes none.
+    pub waiting_for: Option<String>,
+}
+
+impl OpenResend {
+    /// Returns `None` if the job has ended.
+    pub fn of(job: ResendJob) -> Option<Self> {
+        if !job.is_open() {
+            return None;
+        }
+        Some(Self {
+            // A resend also repeats the events that are written to its keys while it runs, so it can exceed its plan.
+            events: job.events.max(job.progress.sent),
+            sent: job.progress.sent,
+            is_canceled: job.is_canceled,
+            waiting_for: job.progress.waits,
+        })
+    }
+}
 
 /// All incomplete keys. Entries that stand for a whole table come first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

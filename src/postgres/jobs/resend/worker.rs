@@ -25,6 +25,18 @@ use crate::relay::resend::{
 };
 use crate::routing::Router;
 
+/// Tells an idle worker that a job is stored. The monitor gives this signal after each sample that finds an open job, so a job
+/// starts even if its requester cannot reach the active relay. Clones share the signal.
+#[derive(Clone, Debug, Default)]
+pub struct ResendSignal(Arc<Notify>);
+
+impl ResendSignal {
+    /// Does nothing unless a worker is idle now.
+    pub fn wake_idle_worker(&self) {
+        self.0.notify_waiters();
+    }
+}
+
 /// Starts the worker, which resumes an unfinished job. `holder` has the slot and the epoch that fences its writes.
 /// The *epoch* is a stored counter that each takeover increments, so that the writes of a replaced instance fail.
 pub async fn start(
@@ -32,6 +44,7 @@ pub async fn start(
     connector: &Connector,
     config: &Config<PostgresConfig>,
     holder: EpochHolder,
+    monitor_signal: ResendSignal,
 ) -> Result<Resender, Failure> {
     let source = &config.source;
     let slot = &holder.slot;
@@ -69,6 +82,7 @@ pub async fn start(
             sender,
             reports,
             wake,
+            monitor_signal,
         }
         .run()
     }))
@@ -91,6 +105,7 @@ struct ResendWorker {
     reports: mpsc::Receiver<ResendReport>,
     /// Is notified when an operator may have submitted or canceled a job.
     wake: Arc<Notify>,
+    monitor_signal: ResendSignal,
 }
 
 impl ResendWorker {
@@ -129,11 +144,10 @@ impl ResendWorker {
         match step {
             ResendStep::Load => {
                 let session = session.get().await?;
-                machine.on_loaded(
-                    resend_job::read(session, &holder.slot).await?,
-                    incomplete::read(session, set).await?,
-                    Instant::now(),
-                );
+                let job = resend_job::read(session, &holder.slot).await?;
+                // A replaced instance must not adopt its successor's job, or its old events could arrive after a key's newest one.
+                resend_job::check_epoch(session, holder).await?;
+                machine.on_loaded(job, incomplete::read(session, set).await?, Instant::now());
             }
             ResendStep::Describe(job) => {
                 let session = session.get().await?;
@@ -225,6 +239,7 @@ impl ResendWorker {
         tokio::select! {
             Some(report) = self.reports.recv() => self.machine.on_report(report, Instant::now()),
             () = self.wake.notified() => self.machine.on_wake(),
+            () = self.monitor_signal.0.notified(), if deadline.is_none() => self.machine.on_wake(),
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
         }
     }

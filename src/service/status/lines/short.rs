@@ -5,7 +5,7 @@
 
 use super::{
     alerts_line, blank_repeated_labels, describe_caught_up, event_rates_line, gap_lines,
-    held_by_line, opening_lines, parked, problem_lines, sink_lines, slot,
+    held_by_line, opening_lines, parked, problem_lines, resend_line, sink_lines, slot,
 };
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::unit::{counted, show_seconds};
@@ -81,6 +81,7 @@ impl ShortView {
         self.add_parking_warnings(relay);
         self.add_blocked_destinations(relay);
         self.add_blocking_event(relay);
+        self.add_resend(status);
         self.add_monitor_warnings(status);
         self.add_source_warnings(status);
 
@@ -179,6 +180,16 @@ impl ShortView {
         if !is_sink_stopped && !waits_for_listed_obstacle && !self.mentions(reason) {
             self.lines.push(held_by_line(relay));
         }
+    }
+
+    fn add_resend(&mut self, status: &StatusSnapshot) {
+        let Some(mut resend) = status.monitor.resend.clone() else { return };
+        // The error's fix follows a semicolon.
+        let error = resend.waiting_for.as_deref().and_then(|reason| reason.split("; ").next());
+        if error.is_some_and(|error| self.mentions(error)) {
+            resend.waiting_for = Some(SEE_ABOVE.to_owned());
+        }
+        self.lines.push(resend_line(&resend, &status.relay));
     }
 
     /// Adds the dangers that the *monitor*, the task that samples the database, has found, and its own failure.

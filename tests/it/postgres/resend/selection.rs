@@ -132,7 +132,7 @@ async fn a_resend_requested_without_a_relay_runs_when_one_starts(server: Server)
 
     // The full ordering key consists of the aggregate type and the aggregate ID.
     let output = resend(&fixture.settings, &["--key", "order/a", "--no-wait"]);
-    assert!(output.contains("pending until a relay is started"), "{output}");
+    assert!(output.contains("pending until an active relay"), "{output}");
     // A second resend is refused while the first is pending.
     let output = try_resend(&fixture.settings, &["--all"]).unwrap_err();
     assert!(output.contains("already"), "{output}");
