@@ -194,6 +194,7 @@ async fn set_up_shards(server: Server, count: u16) -> (Database, Settings) {
     database.sql().run(add_order).await;
     let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);
     let settings = Settings::stdout(&database)
+        .with("source.postgres.tables", json!([{"table": "public.outbox"}]))
         .with("routes", routes)
         .with("monitor.interval", "100ms")
         .with_shards(count);
