@@ -281,6 +281,11 @@ impl RecoverOptions {
             if let Some(condition) = &self.condition {
                 // Counting makes the server validate the condition.
                 live::count_rows(session, table, condition).await?;
+                // The new selection will include the stored ones, so they must be valid too.
+                let stored = format!("false AND {}", view.state.selected_sql(table));
+                live::count_rows(session, table, &stored)
+                    .await
+                    .map_err(|failure| view.state.with_undefined_column_fix(table.oid, failure))?;
             }
         }
         Ok(())
@@ -334,12 +339,10 @@ impl RecoveryRequest {
             if self.options.selects(table) { self.new_progress.as_ref() } else { None };
         // The backfill sends the rows that match the operator's condition, and every unprocessed row. The newline ends any `--` comment
         // in the condition. `scope` applies the restriction only to the existing rows, so that no later row is left out.
-        let selection = self.options.condition.as_ref().map(|condition| Selection {
-            condition: format!(
-                "({condition}\n) OR {}",
-                state.unprocessed_sql(table).without_parentheses()
-            ),
-            scope: Some(self.existing_rows.clone()),
+        let selection = self.options.condition.as_ref().map(|condition| {
+            let unprocessed = state.storable_unprocessed_sql(table);
+            let condition = format!("({condition}\n) OR {}", unprocessed.without_parentheses());
+            Selection::new(table, condition, Some(self.existing_rows.clone()))
         });
         let excluded_ids: Vec<_> = self
             .excluded
@@ -391,7 +394,7 @@ impl RecoveryRequest {
         let exclusions = || {
             excluded_ids
                 .iter()
-                .map(|id| Selection { condition: table.id_differs_sql(id), scope: None })
+                .map(|id| Selection::new(table, table.id_differs_sql(id), /* scope */ None))
         };
         state.edit_entry(oid, |entry| {
             if let Some(closed_gap) = &mut entry.closed_gap {

@@ -285,10 +285,7 @@ impl RelayRow {
                     .round
                     .as_ref()
                     .map_or_else(|| self.snapshot_at_last_write(), |round| round.to.clone());
-                Selection {
-                    condition: condition.clone(),
-                    scope: Some(Progress::from_snapshot(scope)),
-                }
+                Selection::new(table, condition.clone(), Some(Progress::from_snapshot(scope)))
             });
         let unread_rows = match &polled.round {
             // The round's cursor does not apply to a table that is behind the others, and so has a snapshot of its own.
@@ -322,7 +319,7 @@ impl PolledRound {
         if let Some((xid, _)) = table.xid_and_order_sql() {
             condition += &format!(" OR pg_visible_in_snapshot({xid}, '{}') IS NOT TRUE", self.to);
         }
-        Some(Selection { condition, scope: Some(Progress::from_snapshot(self.to.clone())) })
+        Some(Selection::new(table, condition, Some(Progress::from_snapshot(self.to.clone()))))
     }
 }
 

@@ -86,10 +86,8 @@ impl ExistingRows {
                 }
                 // The existing rows that match the condition are backfilled. It does not restrict later rows.
                 Some(condition) => {
-                    let selections = vec![Selection {
-                        condition: condition.clone(),
-                        scope: Some(self.cutoff.clone()),
-                    }];
+                    let selections =
+                        vec![Selection::new(table, condition.clone(), Some(self.cutoff.clone()))];
                     let pin = Pin {
                         selections,
                         ..Pin::new(Repair::Requested, "`init` requested its existing rows")

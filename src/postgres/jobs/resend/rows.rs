@@ -201,7 +201,13 @@ impl ResendTable {
     /// Returns what a job stores about this table. Its cursor is valid only while the `signature`, the SQL that sorts the
     /// rows, stays the same.
     pub(super) fn layout(&self) -> TableLayout {
-        let signature = format!("{}, {}", self.key, self.place);
+        let mut signature = format!("{}, {}", self.key, self.place);
+        // The same SQL sorts differently once another column has taken one of its names.
+        for (name, number) in self.table.columns_mentioned_in(&signature) {
+            if self.table.resolver.history().was_name_reused(&name) {
+                signature += &format!(", {name} is column {number}");
+            }
+        }
         TableLayout { oid: self.table.oid, name: self.table.name.clone(), signature }
     }
 

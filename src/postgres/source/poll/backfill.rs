@@ -232,7 +232,7 @@ impl Poller {
             && next?.phase == BackfillPhase::Ordered
             && pin.selections.iter().all(|it| it.condition != condition);
         // `scope` applies the condition only to the rows within this target, so that it excludes no row that is written later.
-        is_due.then(|| Selection { condition, scope: Some(target.progress.clone()) })
+        is_due.then(|| Selection::new(table, condition, Some(target.progress.clone())))
     }
 }
 

@@ -127,6 +127,9 @@ impl State {
             pin.unwrap_or_else(|| Pin::new(Repair::Backfill, REASON_MERGED));
         // This further selection excludes the rows that the member's unfinished backfill has already settled.
         selections.extend(self.selection_after_cursor(member));
+        for selection in &mut selections {
+            selection.move_to_root(member, root);
+        }
         inherited.push(InheritedProgress {
             members: member.member_oids.clone(),
             progress: self.progress(member.oid),

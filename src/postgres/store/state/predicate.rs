@@ -21,7 +21,6 @@
 //! A *progress* is a snapshot and a *horizon*, which is a transaction ID. The progress covers a row if the snapshot
 //! sees the row's transaction, or if the row's `xmin` is below the horizon.
 
-use super::renamed_columns::follow_renames;
 use super::{
     BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
     Source, State,
@@ -93,11 +92,19 @@ impl State {
 
     /// Returns the condition for the events that no selection has excluded.
     pub fn selected_sql(&self, table: &Table) -> Condition {
+        self.combine_selections(table, Selection::guarded_sql)
+    }
+
+    fn combine_selections(
+        &self,
+        table: &Table,
+        to_sql: fn(&Selection, &Table) -> String,
+    ) -> Condition {
         // A selection applies only to the rows that the progress `scope` covers, so all later rows pass. The newline ends any `--`
         // comment in an operator's condition.
-        let term = |Selection { condition, scope }: &Selection| {
-            let condition = follow_renames(condition, table);
-            match scope {
+        let term = |selection: &Selection| {
+            let condition = to_sql(selection, table);
+            match &selection.scope {
                 Some(scope) => {
                     format!(" AND (({condition}\n) OR {})", scope.unprocessed_sql(table))
                 }
@@ -111,11 +118,20 @@ impl State {
 
     /// Returns the condition for the selected events that are not processed.
     pub fn unprocessed_sql(&self, table: &Table) -> Condition {
+        self.unprocessed_among_sql(table, &self.selected_sql(table))
+    }
+
+    /// Like [`State::unprocessed_sql`], for use within a new [`Selection`]. It omits the test that the columns still have their
+    /// current names, which would select every row after a later rename.
+    pub fn storable_unprocessed_sql(&self, table: &Table) -> Condition {
+        self.unprocessed_among_sql(table, &self.combine_selections(table, Selection::current_sql))
+    }
+
+    fn unprocessed_among_sql(&self, table: &Table, selected: &Condition) -> Condition {
         let is_unprocessed = self
             .polled_status_column(table)
             .map_or_else(|| self.beyond_progress_sql(table), StatusColumn::is_unmarked_sql);
         // Avoid nested parentheses, because operators get to see this text: `recover` stores it, and error messages quote it.
-        let selected = self.selected_sql(table);
         let unprocessed = format!("{is_unprocessed} AND {}", selected.without_parentheses());
         match self.processed_but_unmarked_sql(table) {
             Some(is_delivered) => {
@@ -196,7 +212,11 @@ impl State {
             .flat_map(|pin| &pin.selections)
             .filter(|selection| selection.condition != "true");
         let selection_fixes = selections.map(|selection| {
-            format!("restore the columns of `{}` until the backfill ends", selection.condition)
+            format!(
+                "restore the columns of `{}` and their names until the backfill ends; to use another column of the same name, \
+                 fill it, add `former_columns: {{NAME: NAME}}` to the table's settings, and reload the relay",
+                selection.condition
+            )
         });
         let filter_fix = entry.filter.iter().map(|filter| {
             format!("restore the columns of the stored row filter `{filter}`, or remove it with `{INIT} --prune`")
@@ -219,10 +239,8 @@ impl State {
             table.order_sql()?,
             cursor.after?
         );
-        Some(Selection {
-            condition,
-            scope: Some(entry.pin.as_ref()?.target.as_ref()?.progress.clone()),
-        })
+        let scope = entry.pin.as_ref()?.target.as_ref()?.progress.clone();
+        Some(Selection::new(table, condition, Some(scope)))
     }
 
     /// Returns the condition for the rows that the table's progress does not cover. It is never NULL.

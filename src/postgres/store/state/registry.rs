@@ -183,6 +183,9 @@ pub enum Repair {
 pub struct Selection {
     /// An SQL condition for the rows to send.
     pub condition: String,
+    /// The `attnum` that each column name in the condition had when it was written. Earlier releases did not store this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub columns: Option<BTreeMap<String, i16>>,
     /// The rows to which the condition applies. Rows that were written after this progress are sent whether or not they meet the condition.
     /// With `None`, it applies to all rows.
     pub scope: Option<Progress>,

@@ -1,30 +1,107 @@
-//! Lets a stored SQL condition, such as that of `init --existing-where`, keep working after its columns were renamed.
+//! Keeps a stored SQL condition, such as that of `init --existing-where`, on the columns for which it was written.
 //!
-//! An operator's SQL cannot be rewritten without parsing it, so [`follow_renames`] wraps it in a subquery that supplies the former names.
-//! As in the configuration, a name means the column that has it now, or else the one that had it. If the meaning is in doubt, the
-//! condition is left to fail, because a wrong guess would exclude rows from a backfill.
+//! A [`Selection`] stores the number (`attnum`) of each column that it names. An operator's SQL cannot be rewritten without parsing it,
+//! so after a rename it is wrapped in a subquery that supplies the original names. If the meaning is in doubt, the condition fails,
+//! because a wrong guess would exclude rows from a backfill.
+
+use std::collections::BTreeMap;
 
 use postgres_protocol::escape::escape_identifier;
 
-use crate::postgres::table::Table;
+use super::Selection;
+use crate::postgres::table::{Progress, Table, mentions};
 
-/// Returns `condition` in a form that applies to the table's current columns. It is unchanged unless it uses a former name.
-pub(super) fn follow_renames(condition: &str, table: &Table) -> String {
-    let history = table.resolver.history();
-    let mut aliases = Vec::new();
-    for column in &table.shape.columns {
-        for former in history.former_names(&column.name) {
-            if mentions(condition, former) && !history.was_name_reused(former) {
-                let current = escape_identifier(&column.name);
-                aliases.push(format!("{current} AS {}", escape_identifier(former)));
+/// A number that no column has. It stands for a column that is gone or cannot be identified.
+const UNKNOWN_COLUMN: i16 = 0;
+
+impl Selection {
+    /// Creates a selection whose `condition` uses the current column names of `table`.
+    pub fn new(table: &Table, condition: String, scope: Option<Progress>) -> Self {
+        Self { columns: Some(table.columns_mentioned_in(&condition)), condition, scope }
+    }
+
+    /// Transfers the selection from `member` to its parent `root`, whose columns have the same names but may have other numbers.
+    pub(super) fn move_to_root(&mut self, member: &Table, root: &Table) {
+        let mut columns = self.original_columns(member);
+        for number in columns.values_mut() {
+            let in_root = member.column_name(*number).and_then(|name| root.column_number(name));
+            *number = in_root.unwrap_or(UNKNOWN_COLUMN);
+        }
+        self.columns = Some(columns);
+    }
+
+    /// Returns the condition to execute. It excludes no row if a migration has reassigned its names since `table` was described.
+    /// That sends no unwanted row, because reading a page with an outdated description fails.
+    pub(super) fn guarded_sql(&self, table: &Table) -> String {
+        let condition = self.current_sql(table);
+        // The newline ends any `--` comment in the condition.
+        let mut alternatives = vec![format!("({condition}\n)")];
+        for (name, number) in table.columns_mentioned_in(&condition) {
+            alternatives.push(table.has_lost_name_sql(number, &name));
+        }
+        alternatives.join(" OR ")
+    }
+
+    /// Returns the condition in terms of the table's current column names.
+    pub(super) fn current_sql(&self, table: &Table) -> String {
+        let condition = &self.condition;
+        let has_own_subquery = may_query_own_table(condition, table);
+        // A name that is qualified with the table does not refer to an alias either.
+        let may_bypass_aliases = has_own_subquery || mentions(condition, &table.name.table);
+
+        let mut aliases = Vec::new();
+        for (name, number) in self.original_columns(table) {
+            let is_in_doubt = match table.column_name(number) {
+                Some(current) if current == name => false,
+                Some(current) => {
+                    let current = escape_identifier(current);
+                    aliases.push(format!("{current} AS {}", escape_identifier(&name)));
+                    may_bypass_aliases
+                }
+                None => !self.accepts_replacement(table, &name),
+            };
+            if is_in_doubt && table.has_column(&name) {
+                // The server would silently read the other column. This makes it report an undefined one, as if the name were free.
+                return escape_identifier(&format!("{name} (the original)"));
             }
         }
+        if aliases.is_empty() || has_own_subquery {
+            return condition.clone();
+        }
+        // The newline ends any `--` comment in the condition.
+        format!("(SELECT ({condition}\n) FROM (SELECT {}) AS former_names)", aliases.join(", "))
     }
-    if aliases.is_empty() || may_query_own_table(condition, table) {
-        return condition.to_owned();
+
+    /// Whether the column that is now called `name` may stand in for a dropped one. The operator must confirm that, except for the
+    /// event ID, and for the selection of all rows with an order value, which applies to any order column.
+    fn accepts_replacement(&self, table: &Table, name: &str) -> bool {
+        let declared = table.config.former_columns.get(name).and_then(Option::as_deref);
+        let selects_ordered_rows =
+            table.order_sql().is_some_and(|order| self.condition == format!("{order} IS NOT NULL"));
+        declared == Some(name) || name == table.id_column || selects_ordered_rows
     }
-    // The newline ends any `--` comment in the condition.
-    format!("(SELECT ({condition}\n) FROM (SELECT {}) AS former_names)", aliases.join(", "))
+
+    /// Returns the column that each name meant. If no numbers are stored, the table's history identifies the names that only one
+    /// column has ever had.
+    fn original_columns(&self, table: &Table) -> BTreeMap<String, i16> {
+        if let Some(columns) = &self.columns {
+            return columns.clone();
+        }
+        let history = table.resolver.history();
+        let mut columns = BTreeMap::new();
+        for column in &table.shape.columns {
+            let mut names = history.former_names(&column.name);
+            names.push(&column.name);
+            for name in names.into_iter().filter(|name| mentions(&self.condition, name)) {
+                let number = match table.column_number(&column.name) {
+                    Some(number) if !history.was_name_reused(name) => number,
+                    _ => UNKNOWN_COLUMN,
+                };
+                columns.insert(name.to_owned(), number);
+            }
+        }
+        columns
+    }
 }
 
 /// Whether the condition may have a subquery on the table, or on one of its partitions or children, whose names are not known here.
@@ -33,16 +110,4 @@ fn may_query_own_table(condition: &str, table: &Table) -> bool {
     let has_subquery = mentions(condition, "select") && mentions(condition, "from");
     let has_children = table.member_oids.len() > 1;
     has_subquery && (has_children || mentions(condition, &table.name.table))
-}
-
-/// Whether `sql` has `name` as a whole word in any letter case, even if only within a string or a comment.
-fn mentions(sql: &str, name: &str) -> bool {
-    let sql = sql.to_ascii_lowercase();
-    let name = name.to_ascii_lowercase().replace('"', "\"\"");
-    let is_word_character = |c: char| c.is_alphanumeric() || c == '_';
-    sql.match_indices(name.as_str()).any(|(start, _)| {
-        let (before, rest) = sql.split_at(start);
-        let (_, after) = rest.split_at(name.len());
-        !before.ends_with(is_word_character) && !after.starts_with(is_word_character)
-    })
 }

@@ -242,7 +242,7 @@ async fn a_replaced_order_column_restarts_a_round(mut fixture: Fixture) -> Scena
 }
 
 async fn the_fix_names_a_backfill_condition_whose_column_is_missing(
-    fixture: Fixture,
+    mut fixture: Fixture,
 ) -> ScenarioResult {
     fixture.insert_event(1).await;
     fixture.run_sql("ALTER TABLE outbox ADD done boolean").await;
@@ -255,6 +255,11 @@ async fn the_fix_names_a_backfill_condition_whose_column_is_missing(
         })
         .await;
     fixture.run_sql("ALTER TABLE outbox ADD done boolean").await;
+    fixture.wait_for_stored_state("registry::text LIKE '%done (the original)%'").await;
+
+    let table = serde_json::json!({"table": "public.outbox", "former_columns": {"done": "done"}});
+    fixture.set_source_option("tables", vec![table]);
+    relay.reload(&fixture.settings);
     expect_first_deliveries(&relay, &[1]).await
 }
 

@@ -4,11 +4,14 @@ use serde_json::{Value, json};
 
 use super::fixture::{
     Fixture, PUBLISH_OUTBOX, ScenarioResult, UNPUBLISH_OUTBOX, expect_first_deliveries,
+    insert_event_sql,
 };
 use crate::support::{Relay, code_spans};
 
 scenarios!(
     a_backfill_condition_follows_renames,
+    a_backfill_condition_follows_a_swap_during_the_survey,
+    a_qualified_name_never_means_another_column,
     a_subquery_on_the_outbox_does_not_change_its_meaning,
     a_column_hold_that_stops_the_stream_names_its_fix,
 );
@@ -26,6 +29,36 @@ async fn a_backfill_condition_follows_renames(fixture: Fixture) -> ScenarioResul
     fixture.run_sql("ALTER TABLE outbox RENAME seq TO serial_number").await;
     fixture.insert_event(4).await;
     expect_first_deliveries(&fixture.start_relay().await, &[3, 4]).await
+}
+
+const SWAP_NAMES: &str = "ALTER TABLE outbox RENAME wanted TO spare;
+    ALTER TABLE outbox RENAME unwanted TO wanted; ALTER TABLE outbox RENAME spare TO unwanted";
+
+/// Requests a backfill by `condition` from a table in which event 1 is `unwanted`, and event 2 is `wanted`.
+async fn request_wanted_rows(fixture: &Fixture, condition: &str) {
+    fixture.insert_event(1).await;
+    fixture.insert_event(2).await;
+    fixture.run_sql("ALTER TABLE outbox ADD wanted boolean, ADD unwanted boolean").await;
+    fixture.run_sql("UPDATE outbox SET unwanted = (seq = 1), wanted = (seq = 2)").await;
+    fixture.admin_command(&["init", "--existing", "send", "--existing-where", condition]);
+}
+
+async fn a_backfill_condition_follows_a_swap_during_the_survey(fixture: Fixture) -> ScenarioResult {
+    request_wanted_rows(&fixture, "wanted").await;
+    let migration = fixture.open_transaction(&insert_event_sql("outbox", 3)).await;
+    let relay = Relay::start(&fixture.settings);
+    fixture.wait_for_stored_state("registry::text ~ 'transaction of pid'").await;
+    migration.run(&format!("{SWAP_NAMES}; COMMIT")).await;
+    expect_first_deliveries(&relay, &[2, 3]).await
+}
+
+async fn a_qualified_name_never_means_another_column(fixture: Fixture) -> ScenarioResult {
+    request_wanted_rows(&fixture, "outbox.wanted").await;
+    fixture.run_sql(SWAP_NAMES).await;
+    let relay = Relay::start(&fixture.settings);
+    fixture.wait_for_stored_state("registry::text ~ 'restore the columns'").await;
+    fixture.run_sql(SWAP_NAMES).await;
+    expect_first_deliveries(&relay, &[2]).await
 }
 
 /// If `done` came to mean the outer row's column, the condition would exclude event 2.

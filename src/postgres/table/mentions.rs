@@ -1,0 +1,43 @@
+//! Relates the column names in a piece of SQL to column numbers (`attnum`), which stay the same when a migration reassigns the names.
+
+use std::collections::BTreeMap;
+
+use super::Table;
+use crate::postgres::replication::quote::literal;
+
+impl Table {
+    pub fn column_number(&self, name: &str) -> Option<i16> {
+        Some(self.column(name)?.number)
+    }
+
+    pub fn column_name(&self, number: i16) -> Option<&str> {
+        Some(&self.columns.iter().find(|column| column.number == number)?.name)
+    }
+
+    /// Returns the name and number of every column that `sql` may refer to.
+    pub fn columns_mentioned_in(&self, sql: &str) -> BTreeMap<String, i16> {
+        let mentioned = self.columns.iter().filter(|column| mentions(sql, &column.name));
+        mentioned.map(|column| (column.name.clone(), column.number)).collect()
+    }
+
+    /// Returns an SQL condition that holds if the column `number` is not called `name` when the statement runs.
+    pub fn has_lost_name_sql(&self, number: i16, name: &str) -> String {
+        format!(
+            "NOT EXISTS (SELECT FROM pg_catalog.pg_attribute WHERE attrelid = '{}' AND attnum = {number} AND attname = {})",
+            self.oid,
+            literal(name)
+        )
+    }
+}
+
+/// Whether `sql` has `name` as a whole word in any letter case, even if only within a string or a comment.
+pub fn mentions(sql: &str, name: &str) -> bool {
+    let sql = sql.to_ascii_lowercase();
+    let name = name.to_ascii_lowercase().replace('"', "\"\"");
+    let is_word_character = |c: char| c.is_alphanumeric() || c == '_';
+    sql.match_indices(name.as_str()).any(|(start, _)| {
+        let (before, rest) = sql.split_at(start);
+        let (_, after) = rest.split_at(name.len());
+        !before.ends_with(is_word_character) && !after.starts_with(is_word_character)
+    })
+}
