@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration, show_seconds};
+use crate::relay::report::state::{RelayStatus, State};
 use crate::service::status::StatusSnapshot;
 
 /// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
@@ -70,7 +71,7 @@ struct CommonArgs {
     #[command(flatten)]
     config: ConfigArgs,
     /// Only this sink, instead of every sink
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     sink: Option<String>,
     /// Fail if a running relay has not confirmed the change after this time
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
@@ -98,9 +99,14 @@ pub(super) fn run_pause(arguments: PauseArgs) -> Result<ExitCode, Failure> {
 
     // The pause remains after a timeout, so its warnings apply then too.
     let statuses = runtime.block_on(reachable_statuses(&config));
-    change
-        .warnings
-        .extend(change.sinks.iter().filter_map(|sink| in_doubt_warning(&statuses, sink)));
+    for sink in &change.sinks {
+        change.warnings.extend(in_doubt_warning(&statuses, sink));
+        if statuses.iter().any(|status| has_missed_pause(&status.relay, sink)) {
+            change.warnings.push(format!(
+                "a disconnected relay has not read the pause yet, so any events that it has in flight may still arrive at sink `{sink}`"
+));
+        }
+    }
     change.warnings.extend(parking_warning(&statuses, length));
     for warning in &change.warnings {
         print(&format!("warning  {warning}\n")).map_err(output_failure)?;
@@ -169,6 +175,14 @@ fn in_doubt_warning(statuses: &[StatusSnapshot], sink: &str) -> Option<String> {
     (count > 0).then(|| format!("{events} may still arrive at sink `{sink}` during the pause"))
 }
 
+/// Whether `relay` has lost its session, and does not know yet that `sink` is paused. The command does not wait for such a relay,
+/// whose status therefore has no count of the events in doubt.
+fn has_missed_pause(relay: &RelayStatus, sink: &str) -> bool {
+    let has_lost_session = relay.reconnects > 0
+        && matches!(relay.state, State::Starting { .. } | State::Halted { .. });
+    has_lost_session && !relay.is_paused(sink)
+}
+
 /// Returns a warning if any shard's parking is likely to fill during a pause of this `length`.
 fn parking_warning(statuses: &[StatusSnapshot], length: Option<Duration>) -> Option<String> {
     let seconds = statuses.iter().filter_map(seconds_until_parking_fills).reduce(f64::min)?;
@@ -203,4 +217,20 @@ async fn status_of(shard: &Config) -> Option<StatusSnapshot> {
     let (_raw_json, status) = answer.ok()?;
     // Another relay may be listening on the configured address.
     (status.name == shard.name).then_some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::relay::pause::PausedSink;
+
+    #[test]
+    fn only_a_relay_that_has_lost_its_session_can_miss_a_pause() {
+        let mut relay = RelayStatus::default();
+        assert!(!has_missed_pause(&relay, "billing"));
+        relay.reconnects = 1;
+        assert!(has_missed_pause(&relay, "billing"));
+        relay.paused.push(PausedSink { sink: "billing".to_owned(), ..PausedSink::default() });
+        assert!(!has_missed_pause(&relay, "billing"));
+    }
 }

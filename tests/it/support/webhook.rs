@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// A receiver on a loopback port. Dropping it stops it.
@@ -18,6 +19,7 @@ pub(crate) struct Webhook {
 /// The state that the test shares with the connections' tasks.
 struct Shared {
     response_status: AtomicU16,
+    holds_responses: watch::Sender<bool>,
     requests: Mutex<Vec<Request>>,
 }
 
@@ -35,6 +37,7 @@ impl Webhook {
         let port = listener.local_addr().unwrap().port();
         let shared = Arc::new(Shared {
             response_status: AtomicU16::new(200),
+            holds_responses: watch::Sender::new(false),
             requests: Mutex::new(Vec::new()),
         });
         let task = tokio::spawn(accept_connections(listener, Arc::clone(&shared)));
@@ -48,6 +51,15 @@ impl Webhook {
     /// Responds with the HTTP status `code` from now on. The initial status is 200.
     pub(crate) fn set_response_status(&self, code: u16) {
         self.shared.response_status.store(code, Ordering::SeqCst);
+    }
+
+    /// Holds responses back until they are released. Requests are still recorded.
+    pub(crate) fn hold_responses(&self) {
+        self.shared.holds_responses.send_replace(true);
+    }
+
+    pub(crate) fn release_responses(&self) {
+        self.shared.holds_responses.send_replace(false);
     }
 
     /// Returns all requests so far, including those that got an error response.
@@ -92,6 +104,7 @@ async fn serve_request(stream: TcpStream, shared: &Shared) -> std::io::Result<()
     let body = serde_json::from_slice(&body).unwrap();
     shared.requests.lock().unwrap().push(Request { head, body });
 
+    shared.holds_responses.subscribe().wait_for(|holds| !*holds).await.unwrap();
     let code = shared.response_status.load(Ordering::SeqCst);
     // `So` is an arbitrary reason phrase, which clients ignore.
     let answer = format!("HTTP/1.1 {code} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");

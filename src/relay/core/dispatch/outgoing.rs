@@ -19,6 +19,7 @@
 //!
 //! [`reports`] handles the sink's answers, [`pause`] keeps an operator's pause, and [`status`] describes the sink to operators.
 
+mod unanswered;
 mod pause;
 mod reports;
 mod status;
@@ -31,6 +32,7 @@ use tracing::warn;
 
 use self::pause::ActivePause;
 pub use self::reports::Outcomes;
+use self::unanswered::UnansweredEvents;
 use super::batching::{Batching, Load};
 use super::blocked::BlockedDestinations;
 use super::breakers::Breakers;
@@ -38,7 +40,6 @@ use super::rate::RateLimiter;
 use super::returned;
 use super::slots::RequestSlots;
 use super::spans::SinkSpans;
-use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SinkMetrics;
@@ -85,14 +86,11 @@ pub struct SinkDispatcher {
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) in_doubt: InDoubtEvents,
-    /// The events that have come into doubt since the last acknowledgement outside a pause. They may still arrive during a pause.
-    recent_doubts: HashSet<Place>,
+    /// The events that may still arrive during a pause, although `order` no longer has them in flight.
+    unanswered: UnansweredEvents,
     /// The withdrawn deliveries that, according to the sink, never reached the broker. The next reset adds all other
     /// deliveries in flight to `in_doubt`.
     withdrawn: HashSet<DeliveryId>,
-    /// The deliveries that left `order` while in flight, at the end of a session or by a skip. The sink's client may still
-    /// transmit them, so a pause must wait for them.
-    abandoned: HashSet<DeliveryId>,
     /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is unreachable.
     is_evicting: bool,
     rejection_log: LogLimit,
@@ -120,9 +118,8 @@ impl SinkDispatcher {
             retry_budget: returned::RETRY_BUDGET,
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
-            recent_doubts: HashSet::new(),
+            unanswered: UnansweredEvents::default(),
             withdrawn: HashSet::new(),
-            abandoned: HashSet::new(),
             pause: None,
             index,
             name,
@@ -151,8 +148,7 @@ impl SinkDispatcher {
 
     /// Forgets the events of the previous session, so that they are not sent and reports about them are ignored.
     pub fn begin_session(&mut self) {
-        self.record_in_flight_as_in_doubt();
-        self.abandoned.extend(self.order.in_flight_ids());
+        self.abandon_in_flight();
         self.order.clear();
         self.prune_slots();
     }
@@ -282,8 +278,7 @@ impl SinkDispatcher {
             let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
                 self.in_doubt.add(&delivery.event);
-                self.recent_doubts.insert(delivery.event.place);
-                self.abandoned.insert(id);
+                self.unanswered.abandon(id, delivery.event.place);
             }
             cancelled.push(delivery.event);
         }

@@ -11,6 +11,7 @@ on_postgres!(
     a_pause_survives_kills_and_takeovers_while_kafka_continues,
     a_relay_starts_paused_and_ready_while_the_paused_broker_is_down,
     a_pause_covers_new_and_stopped_shards,
+    reshard_finishes_after_the_resume_that_it_prints,
     a_renamed_sink_stays_paused,
     a_forgotten_pause_alerts_and_a_timed_pause_expires,
     a_pause_that_the_database_loses_ends_with_a_warning,
@@ -100,6 +101,35 @@ async fn a_pause_covers_new_and_stopped_shards(server: Server) {
     fixture.database.insert("invoice", "a", 1).await;
     fixture.database.wait_parked([1]).await;
     fixture.assert_delivered_only_after_resume(&[1]).await;
+}
+
+async fn reshard_finishes_after_the_resume_that_it_prints(server: Server) {
+    let mut fixture = Fixture::new(server).await;
+    // The printed command must work even if the sink's name looks like an option.
+    let sinks =
+        json!({"-billing": http_sink(&fixture.billing), "shipping": http_sink(&fixture.shipping)});
+    fixture.configure("sinks", sinks);
+    fixture.configure("routes.0.sink", "-billing");
+    let _relay = fixture.init_and_start().await;
+    fixture.run("pgoutbox pause --sink=-billing");
+    fixture.database.insert("invoice", "a", 1).await;
+    fixture.database.insert("invoice", "a", 2).await;
+    fixture.database.wait_parked([1, 2]).await;
+
+    fixture.settings = fixture.settings.clone().with_shards(2);
+    let url = fixture.database.admin_url();
+    let plan = fixture.run(&format!("pgoutbox reshard --to 2 --url {url} --dry-run"));
+    assert!(plan.contains("sink `-billing` is paused"), "{plan}");
+    let mut reshard =
+        Relay::start_command(&fixture.settings, "reshard", &["--to", "2", "--url", &url]);
+    let line = reshard.wait_for_log(&["waiting", "sink `-billing` is paused"]).await;
+    assert!(fixture.billing.requests().is_empty());
+
+    let fix = line.split('`').find(|part| part.starts_with("pgoutbox resume")).expect(&line);
+    let mut resume = Relay::start_in_shell(fix);
+    assert!(resume.wait_exit().await.success(), "{}", resume.whole_log());
+    assert!(reshard.wait_exit().await.success(), "{}", reshard.whole_log());
+    wait_received(&fixture.billing, &[1, 2]).await;
 }
 
 async fn a_renamed_sink_stays_paused(server: Server) {

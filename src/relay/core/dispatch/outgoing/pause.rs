@@ -2,18 +2,14 @@
 //!
 //! The pause is separate from the sink's own reports, so that a reconnect cannot end it.
 
-use std::collections::HashSet;
-
 use tokio::time::Instant;
 use tracing::info;
 
 use super::SinkDispatcher;
-use crate::outbox::Place;
 use crate::primitives::advice::RESUME;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
-use crate::sink::{DeliveryId, Outcome, Report};
 
 #[derive(Debug)]
 pub(super) struct ActivePause {
@@ -57,13 +53,13 @@ impl SinkDispatcher {
     pub fn pause_status(&self) -> Option<PausedSink> {
         let details = self.pause.as_ref()?.details.clone();
         let events = self.origins().filter(|origin| origin.number().is_some()).count() as u64;
-        let in_doubt = self.recent_doubts.len() as u64;
+        let in_doubt = self.unanswered.count();
         Some(PausedSink { is_drained: self.is_drained(), events, in_doubt, ..details })
     }
 
     /// Whether the sink's client has nothing left to transmit, not even from an earlier session.
     pub fn is_drained(&self) -> bool {
-        self.abandoned.is_empty() && !self.order.is_any_in_flight(|_| true)
+        !self.unanswered.is_any_in_client() && !self.order.is_any_in_flight(|_| true)
     }
 
     /// Withdraws the events in flight if their broker is down or hangs. The client would otherwise transmit them as soon as the
@@ -82,33 +78,22 @@ impl SinkDispatcher {
     /// Withdraws what the client of this paused sink still has from the last session, and updates `status`. The reports stay in the
     /// mailbox for the next session.
     pub fn drain_between_sessions(&mut self, status: &mut PausedSink) {
-        let mut in_client = self.abandoned.clone();
-        in_client.extend(self.order.in_flight_ids());
-        self.mailbox.peek(|report| remove_finished(&mut in_client, report));
-        status.is_drained = in_client.is_empty();
-        status.in_doubt = self.recent_doubts.union(&self.unanswered_places()).count() as u64;
+        let mut unanswered = self.unanswered.clone();
+        for id in self.order.in_flight_ids() {
+            if !self.withdrawn.contains(&id)
+                && let Some(delivery) = self.order.get(id)
+            {
+                unanswered.abandon(id, delivery.event.place);
+            }
+        }
+        self.mailbox.peek(|report| unanswered.on_report(report));
+
+        status.is_drained = !unanswered.is_any_in_client();
+        status.in_doubt = unanswered.count();
         if !status.is_drained {
             // Only a session keeps `blocked` current, so the broker may be down whatever it says.
             self.sink.withdraw_all();
         }
-    }
-
-    /// Returns the places of the events in flight, except those whose fate the sink has already reported.
-    pub(super) fn unanswered_places(&self) -> HashSet<Place> {
-        let mut answered = self.withdrawn.clone();
-        self.mailbox.peek(|report| match report {
-            Report::Outcome(_, Outcome::Returned(failure)) if failure.is_in_doubt() => {}
-            Report::Outcome(id, _) => {
-                answered.insert(*id);
-            }
-            Report::Withdrawn(ids) => answered.extend(ids.iter().copied()),
-            _ => {}
-        });
-        let unanswered = self.order.in_flight_ids().into_iter().filter(|id| !answered.contains(id));
-        unanswered
-            .filter_map(|id| self.order.get(id))
-            .map(|delivery| delivery.event.place)
-            .collect()
     }
 
     /// Removes and returns all events that are not in flight.
@@ -116,26 +101,5 @@ impl SinkDispatcher {
         let events = self.order.take_if(now, |_event, _is_lane_closed| true);
         self.prune_slots();
         events
-    }
-
-    /// Forgets the abandoned deliveries that the sink's client no longer has, according to `reports`.
-    pub(super) fn forget_finished_abandoned(&mut self, reports: &[Report]) {
-        if self.abandoned.is_empty() {
-            return;
-        }
-        for report in reports {
-            remove_finished(&mut self.abandoned, report);
-        }
-    }
-}
-
-/// Removes the deliveries that the sink's client no longer has, according to `report`.
-fn remove_finished(deliveries: &mut HashSet<DeliveryId>, report: &Report) {
-    match report {
-        Report::Outcome(id, _) => {
-            deliveries.remove(id);
-        }
-        Report::Reset(_) => deliveries.clear(),
-        _ => {}
     }
 }

@@ -78,9 +78,9 @@ impl SinkDispatcher {
     ) {
         let mut reports = std::mem::take(&mut self.report_buffer);
         self.mailbox.take(&mut reports);
-        self.forget_finished_abandoned(&reports);
         let mut has_late_outcome = false;
         for report in reports.drain(..) {
+            self.unanswered.on_report(&report);
             let key_failed_before = match &report {
                 Report::Outcome(id, outcome) => self.record_attempt(*id, outcome, now.instant),
                 _ => false,
@@ -284,7 +284,7 @@ impl SinkDispatcher {
         now: Now,
     ) {
         if !self.is_paused() {
-            self.recent_doubts.clear();
+            self.unanswered.forget_given_up();
         }
         let Some(Unsettled { event, origin, .. }) = self.settle(id, outcomes, now) else { return };
         // This is the creation time that the outbox row states, if any, as opposed to its commit time.
@@ -362,7 +362,7 @@ impl SinkDispatcher {
         self.traffic_statistics.on_failed(&event.event.destination, &failure);
         if failure.is_in_doubt() {
             self.in_doubt.add(event);
-            self.recent_doubts.insert(event.place);
+            self.unanswered.give_up(event.place);
         }
 
         let event_id = event.event.id.clone();
@@ -430,7 +430,8 @@ impl SinkDispatcher {
             }
         }
         outcomes.has_requeued_events = true;
-        self.record_in_flight_as_in_doubt();
+        self.abandon_in_flight();
+        self.unanswered.give_up_abandoned();
         if let Some(slots) = &mut self.slots {
             slots.clear(now.instant);
         }
@@ -453,17 +454,16 @@ impl SinkDispatcher {
         }
     }
 
-    /// Records that the deliveries in flight will get no outcome, so that the broker may or may not have them. Those that
+    /// Stops awaiting the outcomes of the deliveries in flight, so the broker may or may not have them. Those that
     /// the sink has withdrawn are excepted, because they never reached the broker.
-    pub(super) fn record_in_flight_as_in_doubt(&mut self) {
-        let unanswered = self.unanswered_places();
-        self.recent_doubts.extend(unanswered);
+    pub(super) fn abandon_in_flight(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
         for id in self.order.in_flight_ids() {
             if !withdrawn.contains(&id)
                 && let Some(delivery) = self.order.get(id)
             {
                 self.in_doubt.add(&delivery.event);
+                self.unanswered.abandon(id, delivery.event.place);
             }
         }
     }

@@ -1,0 +1,109 @@
+//! Tracks the transmitted events that one sink's dispatcher no longer awaits, so that a pause can wait for them or warn about them.
+//!
+//! ```text
+//! in flight ── session ends, or skip ──▶ abandoned ── definite answer, or withdrawn unsent ──▶ forgotten
+//!     │                                      │
+//!     └─── reset, or failure in doubt ───────┴──▶ given up ── any acknowledgement outside a pause ──▶ forgotten
+//! ```
+//!
+//! This answers how many events may *still* arrive. `InDoubtEvents` answers whether an event may *ever* have arrived, so it must
+//! never forget one, and it bounds its memory with ranges that cannot be counted.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::outbox::Place;
+use crate::sink::{DeliveryId, Outcome, Report};
+
+/// Bounds the memory for a sink that fails indefinitely. Further events are not counted.
+const MAX_GIVEN_UP_EVENTS: usize = 100_000;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct UnansweredEvents {
+    /// The deliveries that the sink's client still has, and may transmit.
+    abandoned: HashMap<DeliveryId, Place>,
+    /// The events that the client no longer has, but the broker may.
+    given_up: HashSet<Place>,
+}
+
+impl UnansweredEvents {
+    pub(super) fn abandon(&mut self, id: DeliveryId, place: Place) {
+        self.abandoned.insert(id, place);
+    }
+
+    pub(super) fn give_up(&mut self, place: Place) {
+        if self.given_up.len() < MAX_GIVEN_UP_EVENTS {
+            self.given_up.insert(place);
+        }
+    }
+
+    pub(super) fn give_up_abandoned(&mut self) {
+        for place in std::mem::take(&mut self.abandoned).into_values() {
+            self.give_up(place);
+        }
+    }
+
+    pub(super) fn forget_given_up(&mut self) {
+        self.given_up.clear();
+    }
+
+    /// Applies what `report` says about the abandoned deliveries.
+    pub(super) fn on_report(&mut self, report: &Report) {
+        if self.abandoned.is_empty() {
+            return;
+        }
+        match report {
+            Report::Outcome(id, outcome) => {
+                let Some(place) = self.abandoned.remove(id) else { return };
+                if matches!(outcome, Outcome::Returned(failure) if failure.is_in_doubt()) {
+                    self.give_up(place);
+                }
+            }
+            Report::Withdrawn(ids) => {
+                for id in ids {
+                    self.abandoned.remove(id);
+                }
+            }
+            Report::Reset(_) => self.give_up_abandoned(),
+            _ => {}
+        }
+    }
+
+    pub(super) fn is_any_in_client(&self) -> bool {
+        !self.abandoned.is_empty()
+    }
+
+    /// The number of distinct events that may still arrive.
+    pub(super) fn count(&self) -> u64 {
+        let only_abandoned: HashSet<&Place> =
+            self.abandoned.values().filter(|place| !self.given_up.contains(*place)).collect();
+        (self.given_up.len() + only_abandoned.len()) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::primitives::failure::Failure;
+    use crate::sink::Pace;
+
+    #[test]
+    fn only_its_own_report_decides_whether_an_abandoned_event_may_still_arrive() {
+        let id = DeliveryId(1);
+        let count_after = |report: Report| {
+            let mut events = UnansweredEvents::default();
+            events.abandon(id, Place::default());
+            // The broker acknowledges another event meanwhile.
+            events.forget_given_up();
+            assert_eq!(events.count(), 1);
+
+            events.on_report(&report);
+            assert!(!events.is_any_in_client());
+            events.count()
+        };
+        let timeout = Failure::transient("timed out").in_doubt();
+        assert_eq!(count_after(Report::Outcome(id, Outcome::Acknowledged)), 0);
+        assert_eq!(count_after(Report::Withdrawn(vec![id])), 0);
+        assert_eq!(count_after(Report::Outcome(id, Outcome::Returned(timeout))), 1);
+        assert_eq!(count_after(Report::Reset(Pace::SlowStart)), 1);
+    }
+}
