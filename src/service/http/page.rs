@@ -119,6 +119,7 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/console/parked.js" => (JAVASCRIPT, include_str!("page/console/parked.js")),
         "/console/pause.js" => (JAVASCRIPT, include_str!("page/console/pause.js")),
         "/console/render.js" => (JAVASCRIPT, include_str!("page/console/render.js")),
+        "/console/repetition.js" => (JAVASCRIPT, include_str!("page/console/repetition.js")),
         "/console/resend.js" => (JAVASCRIPT, include_str!("page/console/resend.js")),
         "/console/summary.js" => (JAVASCRIPT, include_str!("page/console/summary.js")),
         _ => (TEXT, runbooks::text_at(path)?),

@@ -10,6 +10,7 @@ mod routes;
 mod commands;
 mod web_ui;
 mod console;
+mod console_lists;
 mod summary;
 mod limits;
 mod brokers;

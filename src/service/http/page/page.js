@@ -3,7 +3,8 @@
 import { chart } from "./chart.js";
 import { ask } from "./console/api.js";
 import { displayConsole } from "./console/main.js";
-import { PAUSED_CODE, activityText, currentError, sinkState, verdict, withoutRepetition } from "./console/summary.js";
+import { currentError, shortenerBelowDestinations, withoutRepetition } from "./console/repetition.js";
+import { PAUSED_CODE, sinkState, verdict } from "./console/summary.js";
 import { bytes, clock, duration, find, fix, make, prose, rate, show, toned, write } from "./dom.js";
 import { displayAlerts, displayProblems, displayShards } from "./problems.js";
 
@@ -95,20 +96,22 @@ function display(said) {
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
   for (const part of [find("#room"), charts[0].figure, find("#trace")]) part.hidden = Boolean(said.group);
-  displayHeadline(said.headline, said.now, verdict(said));
-  displayProblems(said);
+  const brief = withoutRepetition(said);
+  const shorten = shortenerBelowDestinations(said);
+  displayHeadline(brief.headline, said.now, verdict(said));
+  displayProblems(brief);
   displayAlerts(said);
   displayShards(said);
-  displayGaps(said);
-  displayPosition(said);
+  displayGaps(brief);
+  displayPosition(said, shorten);
   displaySinks(said);
   displayEvents(said.events);
-  displayParked(said);
+  displayParked(brief);
   displayConsole(said);
   displayCheck(said.check);
   happened = [...said.happened.reverse(), ...happened].slice(0, MOST_ROWS);
-  show(find("#happened ol"), [happened, said.alerts.map((it) => it.name)], () =>
-    happened.map((it) => toned(it.tone, make("time", { datetime: it.at }, clock(it.at)), make("span", {}, ...prose(activityText(it.text, said))))));
+  show(find("#happened ol"), [happened, happened.map((it) => shorten(it.text))], () =>
+    happened.map((it) => toned(it.tone, make("time", { datetime: it.at }, clock(it.at)), make("span", {}, ...prose(shorten(it.text))))));
   if (said.hour) charts.forEach((it) => it.show(said.hour));
 }
 
@@ -144,13 +147,13 @@ function displayGaps({ gaps, more_gaps: more }) {
   ]);
 }
 
-function displayPosition({ lines, room, unsettled_events: unsettled }) {
+function displayPosition({ lines, room, unsettled_events: unsettled }, shorten) {
   const labelled = [];
   for (const line of lines) labelled.push({ ...line, label: line.label || labelled.at(-1)?.label });
   const put = (selector, label, text) => {
     const found = labelled.find((line) => line.label === label);
     find(selector).dataset.tone = found?.tone ?? "plain";
-    write(find(selector), text ?? found?.text ?? "–");
+    write(find(selector), text ?? shorten(found?.text ?? "–"));
   };
   const polls = labelled.some((line) => line.label === "tables");
   find("#room dt").textContent = polls ? "Backlog in the tables" : "Time until the WAL limit";
@@ -184,7 +187,7 @@ function displaySinks(said) {
       make("th", { role: "rowheader", scope: "row", "data-tone": tone }, ...name),
       ...cells.map(([label, text]) => make("td", { role: "cell", "data-label": label }, ...prose(`${text}`))));
   };
-  show(find("#sinks tbody"), [sinks, traffic, said.paused, said.parked, traffic.map((it) => currentError(it, undefined, said))], () =>
+  show(find("#sinks tbody"), [sinks, traffic, said.paused, said.parked, said.problems, traffic.map((it) => currentError(it, undefined, said))], () =>
     sinks.flatMap((sink) => {
       const own = traffic.filter((it) => it.sink === sink.name);
       const whole = sink.blocked.find((it) => it.destination === null);
@@ -253,9 +256,7 @@ async function parkedFacts({ event, text }) {
   ]).filter(([, value]) => value);
 }
 
-function displayParked(said) {
-  const { more_parked: more } = said;
-  const parked = said.parked.map((it) => ({ ...it, brief: withoutRepetition(it, said) }));
+function displayParked({ parked, more_parked: more }) {
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
     () => ask("parked", { retry: { cause: it.code, ...(it.destination && { to: it.destination }) } }));

@@ -1,11 +1,6 @@
-// Says whether events are flowing, and words the rest of the page so that it repeats no problem and shows no old error as current.
+// Says whether events are flowing, through the relay as a whole and to each sink.
 
-import { clock } from "../dom.js";
-
-/** @import { Page, ParkedCause, Sink, Tone, Traffic } from "./types.js" */
-
-/** An error that holds back no event counts as current for this long. */
-const RECENT_ERROR_MS = 15_000;
+/** @import { Page, ParkedCause, Sink, Tone } from "./types.js" */
 
 /** The error code of the events that wait for a paused sink. */
 export const PAUSED_CODE = "paused";
@@ -45,57 +40,9 @@ export function sinkState(sink, page) {
 }
 
 /**
- * Describes the current error of a sink or a destination.
- * @param {Traffic | null | undefined} row
- * @param {string | undefined} blockedReason Why the sink reports it as blocked, if it does.
- * @param {Page} page
- */
-export function currentError(row, blockedReason, page) {
-  if (blockedReason) return isStated(blockedReason, page) ? "see the problem above" : blockedReason;
-  if (!row) return "none";
-
-  const causes = page.parked.filter((cause) => cause.sink === row.sink && isFailing(cause));
-  if (causes.some((cause) => row.destination === null || cause.destination === row.destination)) return "see the parked events above";
-  if (!row.last_error) return "none";
-
-  const { at, text } = row.last_error;
-  const isRecent = Date.parse(page.now) - Date.parse(at) < RECENT_ERROR_MS;
-  return isRecent && row.waiting > 0 ? `${clock(at)} ${text}` : `none since ${clock(at)}`;
-}
-
-/**
- * Returns a cause of parked events without the error and the fix, if a problem already states them.
- * @param {ParkedCause} cause
- * @param {Page} page
- */
-export function withoutRepetition(cause, page) {
-  if (cause.code !== PAUSED_CODE && !isStated(cause.reason, page)) return cause;
-  const isFixStated = cause.code === PAUSED_CODE || page.problems.some((problem) => problem.fix.includes(cause.fix));
-  return { ...cause, text: cause.text.replace(`: ${cause.reason}`, ", for the reason above"), fix: isFixStated ? "" : cause.fix };
-}
-
-/**
- * Shortens the activity log's entry about an alert while that alert fires, because its problem is then at the top of the page.
- * @param {string} text
- * @param {Page} page
- */
-export function activityText(text, page) {
-  const alert = page.alerts.find(({ name }) => text.startsWith(`alert ${name}: `));
-  return alert ? `alert ${alert.name} fired` : text;
-}
-
-/**
  * Whether the events wait because of an error that persists, and not for a pause or for their turn after a recovery.
  * @param {ParkedCause} cause
  */
 export function isFailing(cause) {
   return cause.code !== PAUSED_CODE && !cause.catching_up;
-}
-
-/**
- * @param {string} error
- * @param {Page} page
- */
-function isStated(error, page) {
-  return page.problems.some((problem) => problem.cause.includes(error) || problem.detail?.includes(error));
 }

@@ -7,8 +7,9 @@
  * @typedef {object} Page
  * @property {string} now
  * @property {string} [group] Only a Cassandra relay has a group.
- * @property {{state: string, tone: Tone}} headline
- * @property {{kind: string, cause: string, detail: string | null, fix: string}[]} problems
+ * @property {{state: string, tone: Tone, text: string}} headline
+ * @property {Problem[]} problems
+ * @property {{text: string}[]} gaps
  * @property {{name: string}[]} alerts
  * @property {number} undelivered_events
  * @property {Topology} topology
@@ -17,6 +18,8 @@
  * @property {Traffic[]} traffic It is empty until the relay has noticed the page, and while it is not reading.
  * @property {ParkedCause[]} parked
  */
+
+/** @typedef {{kind: string, cause: string, detail: string | null, fix: string}} Problem */
 
 /**
  * @typedef {object} Topology
@@ -30,7 +33,7 @@
  * @typedef {object} Sink
  * @property {string} name
  * @property {boolean} connected
- * @property {{destination: string | null}[]} blocked An entry without a destination covers the whole sink.
+ * @property {{destination: string | null, reason: string}[]} blocked An entry without a destination covers the whole sink.
  * @property {{destination: string | null}[]} [open_breakers]
  * @property {string} [throttled]
  */
