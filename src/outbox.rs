@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use binding::{Binding, ColumnBindings, ColumnHold, MISSING_COLUMN_CODE};
+pub use binding::{Binding, ColumnBindings, ColumnHold, MISSING_COLUMN_CODE, ReplacedKey};
 pub use change::{Column, LogicalMessage, Transaction};
 pub use created::{parse_timestamp_micros as time_micros, receipt_time_column};
 pub use declaration::Declaration;

@@ -2,7 +2,7 @@
 //!
 //! A backend that knows its tables' history fills this in. Everywhere else it is empty, and a name means the column that has it.
 
-use super::Column;
+use super::{Column, OutboxEvent, Tuple, Value};
 use crate::primitives::failure::Failure;
 
 /// The error code of an event or table that lacks a column which the configuration uses.
@@ -14,6 +14,21 @@ pub struct ColumnBindings {
     pub names: Vec<(String, Binding)>,
     /// Why the rows must wait for an operator, if the column for a configured name is gone or uncertain.
     pub hold: Option<ColumnHold>,
+    /// The key columns whose predecessors are in the rows too. It is empty except during such a migration.
+    pub replaced_keys: Vec<ReplacedKey>,
+}
+
+/// A key column and the one that it replaces. An application may still fill only the old one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplacedKey {
+    pub index: usize,
+    pub old_index: usize,
+    /// The constant defaults of the new column, which count as unfilled like NULL.
+    pub defaults: Vec<String>,
+    /// The hold for a row that fills only the old column. With `None`, such a row takes its key from there.
+    pub hold_if_unfilled: Option<ColumnHold>,
+    /// The hold for a row with two different values, if the new one may come from a computed default.
+    pub hold_if_different: Option<ColumnHold>,
 }
 
 /// Where the value for a configured name comes from.
@@ -48,6 +63,64 @@ impl ColumnBindings {
         let (name, _) =
             self.names.iter().find(|(_, binding)| *binding == Binding::Column(index))?;
         Some(name)
+    }
+}
+
+impl ReplacedKey {
+    /// Whether some rows may have to wait for an operator.
+    pub fn can_hold(&self) -> bool {
+        self.hold_if_unfilled.is_some() || self.hold_if_different.is_some()
+    }
+
+    /// Returns the old column's value, unless it is NULL or the new column has it too.
+    fn uncopied_value<'a>(&self, tuple: &'a Tuple) -> Option<Value<'a>> {
+        let old = tuple.value(self.old_index)?;
+        (old != Value::Null && Some(old) != tuple.value(self.index)).then_some(old)
+    }
+
+    fn is_unfilled(&self, tuple: &Tuple) -> bool {
+        match tuple.value(self.index) {
+            Some(Value::Null) => true,
+            Some(Value::Text(text)) => self.defaults.iter().any(|it| it.as_bytes() == text),
+            _ => false,
+        }
+    }
+
+    #[cold]
+    fn hold_for(&self, tuple: &Tuple) -> Option<&ColumnHold> {
+        self.uncopied_value(tuple)?;
+        if self.is_unfilled(tuple) {
+            self.hold_if_unfilled.as_ref()
+        } else {
+            self.hold_if_different.as_ref()
+        }
+    }
+}
+
+impl OutboxEvent {
+    /// Returns why the event must wait for an operator after a migration, if it must.
+    #[inline]
+    pub(crate) fn column_hold(&self) -> Option<&ColumnHold> {
+        let ColumnBindings { hold, replaced_keys, .. } = &self.shape.bindings;
+        hold.as_ref().or_else(|| replaced_keys.iter().find_map(|key| key.hold_for(&self.tuple)))
+    }
+
+    /// Returns a copy whose unfilled key columns have the values of their predecessors, or `None` if it needs none.
+    /// The copy may be sent only if this event has no [hold](Self::column_hold).
+    #[inline]
+    pub(crate) fn with_former_key(&self) -> Option<Self> {
+        let mut completed: Option<Self> = None;
+        for key in &self.shape.bindings.replaced_keys {
+            if key.is_unfilled(&self.tuple)
+                && let Some(old) = key.uncopied_value(&self.tuple)
+            {
+                let event = completed.get_or_insert_with(|| self.clone());
+                let mut values: Vec<Value<'_>> = event.tuple.values().collect();
+                *values.get_mut(key.index)? = old;
+                event.tuple = Tuple::from_values(values);
+            }
+        }
+        completed
     }
 }
 

@@ -123,7 +123,7 @@ impl Router {
     /// Finds the first route that matches `event`, and builds its message.
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
         // Not even the route of such a row is known, so it must not be dropped or sent to a dead-letter destination.
-        if let Some(hold) = &event.shape.bindings.hold {
+        if let Some(hold) = event.column_hold() {
             return Routed::Undeliverable(Undeliverable {
                 id: String::from_utf8_lossy(event.text(Role::Id).unwrap_or_default()).into_owned(),
                 reason: hold.to_failure(),
@@ -138,6 +138,7 @@ impl Router {
             });
         }
 
+        let event = event.with_former_key().unwrap_or(event);
         let mut plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
         let name_cache = &mut self.name_cache;
         let max_size = self.source.limits().max_event_size;
@@ -264,9 +265,11 @@ impl Router {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<Vec<Option<Bytes>>> {
-        if event.shape.bindings.hold.is_some() {
+        if event.column_hold().is_some() {
             return Some(Vec::new());
         }
+        let completed = event.with_former_key();
+        let event = completed.as_ref().unwrap_or(event);
         let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
         let parts = plan.ordering.part_values(&Row::new(event, transaction)).unwrap_or_default();
         if parts.is_none() && is_unreadable_message(&event.shape) {
@@ -278,6 +281,8 @@ impl Router {
 
     /// Returns the hash of the event's ordering key without routing the event, or `None` if it has no readable key.
     pub fn ordering_key(&mut self, event: &OutboxEvent) -> Option<u64> {
+        let completed = event.with_former_key();
+        let event = completed.as_ref().unwrap_or(event);
         let plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
         plan.ordering.event_key_hash(event)
     }

@@ -2,6 +2,7 @@
 
 use super::undeliverable;
 use crate::config::{Config, PostgresConfig, SourceMode, WalBudget};
+use crate::outbox::ReplacedKey;
 use crate::postgres::store::parked::UndeliveredGroup;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
@@ -47,6 +48,7 @@ impl ParkedCheck {
             // A held event keeps its stored failure until it is retried, even if the configuration has been corrected.
             if let Some(shape) = group.held_shape(source, catalog)
                 && shape.bindings.hold.is_none()
+                && !shape.bindings.replaced_keys.iter().any(ReplacedKey::can_hold)
                 && self.router.check_columns(&shape).is_ok()
             {
                 self.has_seen_resolved_hold = true;

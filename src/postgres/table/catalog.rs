@@ -79,6 +79,9 @@ struct TableDescription {
     /// The server's time, in microseconds since 1970.
     #[serde(default)]
     now_micros: i64,
+    /// The transactions that last rewrote the table or its partitions.
+    #[serde(default)]
+    rewrite_xids: Vec<u32>,
     /// Whether `pgoutbox.relay` can hold column histories, and the connected role may read it.
     #[serde(default)]
     may_read_state: bool,
@@ -380,6 +383,18 @@ impl TableDescription {
                 .iter()
                 .filter_map(|it| Some((it.number, it.fast_default.clone()?)))
                 .collect(),
+            constant_defaults: self
+                .columns
+                .iter()
+                .filter_map(|it| Some((it.number, it.constant_default()?)))
+                .collect(),
+            computed_defaults: self
+                .columns
+                .iter()
+                .filter(|it| it.has_computed_default())
+                .map(|it| it.number)
+                .collect(),
+            rewrite_xids: self.rewrite_xids.clone(),
             altered_by_xid: self
                 .columns
                 .iter()

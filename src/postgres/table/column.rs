@@ -80,6 +80,23 @@ impl TableColumn {
         !self.is_nullable && self.default.is_none() && self.fast_default.is_none()
     }
 
+    /// Returns the text of the default, if that is a literal such as `0` or `'none'::text`.
+    pub(super) fn constant_default(&self) -> Option<String> {
+        let default = self.default.as_deref()?;
+        if default.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Some(default.to_owned());
+        }
+        // PostgreSQL prints an operator's expression in parentheses, so only a literal starts with a quote.
+        let (text, _type_name) = default.strip_prefix('\'')?.rsplit_once("'::")?;
+        Some(text.replace("''", "'"))
+    }
+
+    /// Whether the default is an expression such as `gen_random_uuid()`, whose results look like any other value.
+    pub(super) fn has_computed_default(&self) -> bool {
+        let has_default = self.default.as_ref().is_some_and(|it| !it.starts_with("NULL::"));
+        has_default && !self.is_generated() && self.constant_default().is_none()
+    }
+
     pub(super) fn is_generated(&self) -> bool {
         self.is_computed && !self.is_sequence()
     }

@@ -36,6 +36,17 @@ SELECT class.oid::bigint, wanted.is_configured,
        row_security_active(class.oid) AS hides_rows,
        class.relnatts AS last_column_number, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) AS next_xid,
        (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now_micros,
+       -- When ALTER TABLE rewrites a table, it creates a new TOAST table. Without one, the rebuilt indexes are the only trace.
+       ARRAY(
+           SELECT DISTINCT written.xid::text::bigint
+           FROM pg_class AS heap
+           CROSS JOIN LATERAL (
+               SELECT xmin AS xid FROM pg_attribute WHERE attrelid = heap.reltoastrelid AND attnum = -1
+               UNION ALL
+               SELECT (SELECT rebuilt.xmin FROM pg_class AS rebuilt WHERE rebuilt.oid = indexrelid)
+               FROM pg_index WHERE indrelid = heap.oid AND heap.reltoastrelid = 0) AS written
+           WHERE heap.oid = ANY (tree.members) AND heap.relfilenode NOT IN (0, heap.oid)
+             AND NOT written.xid = (SELECT own.xmin FROM pg_attribute AS own WHERE own.attrelid = heap.oid AND own.attnum = -1)) AS rewrite_xids,
        -- The stored state may be missing, have an old format or be closed to this role, and an error would abort the caller's transaction.
        (SELECT count(*) = 2 FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname IN ('resend', 'epoch')
         WHERE state.relname = 'relay' AND state.relnamespace = to_regnamespace('pgoutbox')

@@ -67,6 +67,9 @@ pub struct ColumnHistory {
     /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
+    /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    initial_defaults: BTreeMap<i16, String>,
     /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -92,6 +95,12 @@ pub(super) struct CurrentColumns {
     pub(super) always_written: Vec<i16>,
     /// The value that `ADD COLUMN … DEFAULT` has given to the rows that are older than each column.
     pub(super) fast_defaults: BTreeMap<i16, String>,
+    /// The text of each current default that is a literal.
+    pub(super) constant_defaults: BTreeMap<i16, String>,
+    /// The columns whose current default is any other expression.
+    pub(super) computed_defaults: Vec<i16>,
+    /// The transactions that last rewrote the table or its partitions, which made them the `xmin` of every row.
+    pub(super) rewrite_xids: Vec<u32>,
     /// The transaction that added each column or last altered it.
     pub(super) altered_by_xid: BTreeMap<i16, u32>,
     /// The highest number that the table has ever assigned.
@@ -173,6 +182,11 @@ impl ColumnHistory {
             Self { uses: BTreeMap::new(), former_columns: former_columns.clone(), ..self.clone() };
         next.last_original_number.get_or_insert(current.last_number);
         next.record_columns(current);
+        for (number, default) in &current.fast_defaults {
+            if next.was_added(*number) {
+                next.initial_defaults.insert(*number, default.clone());
+            }
+        }
 
         for UsedName { name, purpose, .. } in used {
             let is_decided = !purpose.affects_events()
@@ -415,6 +429,11 @@ impl ColumnHistory {
                 .map(|(number, displaced)| {
                     (renumber(number), displaced.iter().map(renumber).collect())
                 })
+                .collect(),
+            initial_defaults: self
+                .initial_defaults
+                .iter()
+                .map(|(old, default)| (renumber(old), default.clone()))
                 .collect(),
             former_columns: self.former_columns.clone(),
         }

@@ -64,7 +64,7 @@ impl Rerouter {
                 // A dead letter has no key, because the events of its original key no longer wait for it.
                 _ if stored.dead_letter_cause().is_some() => None,
                 // A migration has left the row's columns uncertain, so its stored key may differ from that of the later events.
-                table_wide_key if event.shape.bindings.hold.is_some() => table_wide_key,
+                table_wide_key if event.column_hold().is_some() => table_wide_key,
                 // An empty list means that the router cannot determine the key. For a table's row, that happens if the
                 // configuration no longer describes it, so the stored key is kept.
                 Some(parts) if parts.is_empty() && is_table_row => stored.key.clone(),

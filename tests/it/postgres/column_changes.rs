@@ -43,3 +43,4 @@ mod fixture;
 mod renames;
 mod replacements;
 mod holds;
+mod unfilled;

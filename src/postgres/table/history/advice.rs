@@ -8,6 +8,7 @@ use crate::outbox::ColumnHold;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
+const CHANGED_KEY_WARNING: &str = " (events whose key has changed are not kept in order)";
 const NULL_KEY_WARNING: &str = " (events with a NULL key are not kept in order)";
 
 /// Why the value for a configured name is unknown.
@@ -135,17 +136,18 @@ pub(super) fn accepts_null(former_columns: &FormerColumns, name: &str) -> bool {
 
 /// Describes rows that have a placeholder in the `affected` columns. Returns `None` if there are no such columns.
 pub(super) fn lost_values(config: &TableConfig, affected: &[Replacement<'_>]) -> Option<Failure> {
-    let Replacement { name, fast_default, .. } = affected.first()?;
+    let first = affected.first()?;
+    let name = first.name;
     let mut proposal = config.former_columns.clone();
     for column in affected {
         propose(&mut proposal, column.name, ColumnProblem::NotInRow { predecessor: None });
     }
     let table = TableName::from(config);
-    let (placeholder, warning) = match fast_default {
-        Some(default) => (
-            format!("NULL or the default `{default}`"),
-            " (events whose key has changed are not kept in order)",
-        ),
+    let (placeholder, warning) = match first.defaults.first() {
+        _ if first.has_computed_default || first.may_be_filled_by_rewrite => {
+            ("NULL or what may be a default".to_owned(), CHANGED_KEY_WARNING)
+        }
+        Some(default) => (format!("NULL or the default `{default}`"), CHANGED_KEY_WARNING),
         None => ("NULL".to_owned(), NULL_KEY_WARNING),
     };
     let message = format!(
@@ -156,6 +158,43 @@ pub(super) fn lost_values(config: &TableConfig, affected: &[Replacement<'_>]) ->
         "fill in `{name}` in those rows; or to send them with {placeholder}, {apply}{warning}"
     );
     Some(Failure::fixable(message).fix(fix))
+}
+
+/// Describes a streamed row that fills only the `old` key column. `proposal` declares the predecessor of each new key column.
+pub(super) fn unfilled_key(
+    config: &TableConfig,
+    new: &str,
+    old: &str,
+    proposal: &FormerColumns,
+) -> ColumnHold {
+    let table = TableName::from(config);
+    let apply = apply_setting(config, proposal);
+    ColumnHold {
+        message: format!(
+            "a row of table `{table}` fills `{old}`, but not the new key column `{new}`"
+        ),
+        fix: format!(
+            "to take the key of such rows from the old column, {apply}; to send them as they are, use the entry \
+             `{}: null`{CHANGED_KEY_WARNING}",
+            yaml_name(new)
+        ),
+        may_be_typo: false,
+    }
+}
+
+/// Describes a streamed row whose key in `new` differs from that in `old`, and may come from a computed default.
+pub(super) fn different_key(config: &TableConfig, new: &str, old: &str) -> ColumnHold {
+    let table = TableName::from(config);
+    let mut proposal = config.former_columns.clone();
+    propose(&mut proposal, new, ColumnProblem::NotInRow { predecessor: None });
+    let apply = apply_setting(config, &proposal);
+    ColumnHold {
+        message: format!(
+            "a row of table `{table}` has a key in `{new}` that differs from `{old}`, and may be a default"
+        ),
+        fix: format!("to send such rows as they are, {apply}{CHANGED_KEY_WARNING}"),
+        may_be_typo: false,
+    }
 }
 
 /// Describes a configured name that has passed to a replacement, while its previous column remains as `other_name`.

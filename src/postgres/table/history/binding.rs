@@ -6,10 +6,12 @@
 //!
 //! A column's *number* is its `pg_attribute.attnum`, and its *index* is its position in a row.
 
+mod replaced_keys;
+
 use std::sync::Arc;
 
 use super::advice::{self, ColumnProblem};
-use super::lost_values::{Replacement, TableRow};
+use super::lost_values::{Replacement, TableRow, precedes};
 use super::used::{DETECTED_COLUMNS, Purpose, UsedName, used_names};
 use super::{ColumnHistory, CurrentColumns, numbering};
 use crate::config::{PostgresConfig, TableConfig};
@@ -128,7 +130,9 @@ impl ColumnResolver {
         let bound = self.bind_all(&row);
         let hold = advice::hold(&self.config, &self.problems(&row, &bound));
         let names = self.aliases(&columns, &bound);
-        Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold })
+        // A table read checks its rows with `check_for_lost_values` instead.
+        let replaced_keys = Vec::new();
+        Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold, replaced_keys })
     }
 
     /// Returns the shape of a streamed or parked row that was written with these columns.
@@ -148,7 +152,8 @@ impl ColumnResolver {
             }
         }
         let names = self.aliases(&columns, &bound);
-        Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold })
+        let replaced_keys = self.replaced_keys(&row);
+        Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold, replaced_keys })
     }
 
     /// Returns a warning for each name that the configuration should update or confirm.
@@ -198,13 +203,26 @@ impl ColumnResolver {
     ) -> Result<(), Failure> {
         let rows = rows.map(Into::<TableRow<'a>>::into);
         let affected: Vec<Replacement<'_>> = self
-            .history
-            .replaced_at
-            .iter()
-            .filter_map(|(number, replaced_at)| self.replacement(*number, *replaced_at))
+            .replacements()
             .filter(|replacement| replacement.has_lost_value(rows.clone()))
             .collect();
         advice::lost_values(&self.config, &affected).map_or(Ok(()), Err)
+    }
+
+    /// Returns the replacement columns whose placeholders make the table's events wait, in the table's order.
+    pub(super) fn replacements(&self) -> impl Iterator<Item = Replacement<'_>> {
+        self.history
+            .replaced_at
+            .iter()
+            .filter_map(|(number, replaced_at)| self.replacement(*number, *replaced_at))
+    }
+
+    /// Returns the known values, other than NULL, that the column has in a row which does not fill it.
+    fn known_defaults(&self, number: i16) -> Vec<&str> {
+        let initial =
+            self.current.fast_defaults.get(&number).or(self.history.initial_defaults.get(&number));
+        let current = self.current.constant_defaults.get(&number);
+        initial.into_iter().chain(current).map(String::as_str).collect()
     }
 
     /// Describes the replacement column `number`, unless no event uses it or `former_columns` accepts its placeholders.
@@ -225,20 +243,35 @@ impl ColumnResolver {
         let displaced = self.history.displaced_by(number);
         let displaced_indexes: Option<Vec<usize>> =
             displaced.iter().map(|old| row.index_of_number(*old)).collect();
-        // The application may have followed the old key column to its new name, in which case new rows lack the key too.
-        let affects_new_rows = is_in_key
-            && displaced
-                .iter()
-                .any(|old| self.current.contains(*old) && self.history.has_had_name(*old, name));
-        let fast_default = self.current.fast_defaults.get(&number).map(String::as_str);
+        let displaced_indexes = displaced_indexes.filter(|indexes| !indexes.is_empty());
+        let has_taken_name = displaced
+            .iter()
+            .any(|old| self.current.contains(*old) && self.history.has_had_name(*old, name));
+        // The application may still write only the old key column, in which case new rows lack the key too.
+        let affects_new_rows = is_in_key && (has_taken_name || displaced_indexes.is_some());
+
+        let noticed_at_xid = replaced_at as u32;
+        let migration_xid = self.current.altered_by_xid.get(&number).copied();
+        let rewrite_xids = self.current.rewrite_xids.as_slice();
+        let has_computed_default = is_in_key && self.current.computed_defaults.contains(&number);
+        // Adding a column with a volatile default rewrites the table. The migration may then have dropped the default.
+        let has_migration_rewritten = migration_xid
+            .is_some_and(|xid| rewrite_xids.contains(&xid) && precedes(xid, noticed_at_xid));
+        let has_suspect_rewrite =
+            has_migration_rewritten || (has_computed_default && !rewrite_xids.is_empty());
+        let defaults = self.known_defaults(number);
         Some(Replacement {
             name,
             index,
-            displaced_indexes: displaced_indexes.filter(|indexes| !indexes.is_empty()),
-            trusted_from_xid: (!affects_new_rows).then_some(replaced_at as u32),
+            displaced_indexes,
+            trusted_from_xid: (!affects_new_rows).then_some(noticed_at_xid),
+            noticed_at_xid,
+            has_computed_default,
+            may_be_filled_by_rewrite: is_in_key && has_suspect_rewrite && defaults.is_empty(),
             // Outside the key, a default is a value that the migration has chosen for the older rows, and reorders nothing.
-            fast_default: if is_in_key { fast_default } else { None },
-            migration_xid: self.current.altered_by_xid.get(&number).copied(),
+            defaults: if is_in_key { defaults } else { Vec::new() },
+            rewrite_xids,
+            migration_xid,
         })
     }
 

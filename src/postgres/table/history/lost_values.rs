@@ -31,8 +31,16 @@ pub(super) struct Replacement<'a> {
     pub(super) displaced_indexes: Option<Vec<usize>>,
     /// Rows written by this transaction or a later one are not checked for lost values. With `None`, all rows are checked.
     pub(super) trusted_from_xid: Option<u32>,
-    /// The default that PostgreSQL shows in rows that predate the column. It is set only for a key column, where it counts as a placeholder.
-    pub(super) fast_default: Option<&'a str>,
+    /// The server's next transaction ID when the relay noticed the replacement.
+    pub(super) noticed_at_xid: u32,
+    /// The column's known defaults. They are listed only for a key column, where they count as placeholders.
+    pub(super) defaults: Vec<&'a str>,
+    /// Whether it is a key column whose default is an expression, so that any value may be a placeholder.
+    pub(super) has_computed_default: bool,
+    /// Whether it is a key column that a rewrite of the table may have filled with a default which the relay does not know.
+    pub(super) may_be_filled_by_rewrite: bool,
+    /// The transactions that have rewritten the table. As a row's `xmin`, they say nothing about its age or its values.
+    pub(super) rewrite_xids: &'a [u32],
     /// The transaction that added the column or last altered it.
     pub(super) migration_xid: Option<u32>,
 }
@@ -43,14 +51,17 @@ impl Replacement<'_> {
         &self,
         mut rows: impl Iterator<Item = TableRow<'r>> + Clone,
     ) -> bool {
-        let is_migrated = |row: TableRow<'_>| row.xmin.is_some() && row.xmin == self.migration_xid;
-        // A migration also writes rows when it rewrites the table or fills another column, so having written a row does not
+        let copying_xid = self.migration_xid.filter(|xid| !self.rewrite_xids.contains(xid));
+        let is_migrated = |row: TableRow<'_>| row.xmin.is_some() && row.xmin == copying_xid;
+        // A migration also writes rows when it fills another column, so having written a row does not
         // prove that it copied this column. At least one row that it wrote must have a value other than a placeholder.
         let has_copied_values =
             rows.clone().any(|row| is_migrated(row) && !self.has_placeholder(row));
 
         rows.any(|row| {
-            if self.is_trusted(row) || !self.has_placeholder(row) {
+            if self.is_trusted(row)
+                || !(self.has_placeholder(row) || self.may_have_unknown_default(row))
+            {
                 return false;
             }
             match &self.displaced_indexes {
@@ -64,15 +75,31 @@ impl Replacement<'_> {
     }
 
     fn is_trusted(&self, row: TableRow<'_>) -> bool {
-        // Transaction IDs wrap around, so the sign of their difference says which is older.
-        self.trusted_from_xid.is_some_and(|first| row.xid.wrapping_sub(first).cast_signed() >= 0)
+        self.trusted_from_xid.is_some_and(|first| !self.may_precede(row.xid, first))
+    }
+
+    /// Whether the values that show the transaction ID `xid` may have been written before the transaction `first`.
+    fn may_precede(&self, xid: u32, first: u32) -> bool {
+        precedes(xid, first) || self.rewrite_xids.contains(&xid)
+    }
+
+    /// Without an old column to compare with, an update after the relay noticed the replacement counts as filling in the value.
+    fn may_have_unknown_default(&self, row: TableRow<'_>) -> bool {
+        let is_untouched = self.may_precede(row.xmin.unwrap_or(row.xid), self.noticed_at_xid);
+        (self.may_be_filled_by_rewrite && is_untouched)
+            || (self.has_computed_default && self.displaced_indexes.is_some())
     }
 
     fn has_placeholder(&self, row: TableRow<'_>) -> bool {
         match row.tuple.value(self.index) {
             Some(Value::Null) => true,
-            Some(Value::Text(text)) => self.fast_default.map(str::as_bytes) == Some(text),
+            Some(Value::Text(text)) => self.defaults.iter().any(|it| it.as_bytes() == text),
             _ => false,
         }
     }
+}
+
+/// Transaction IDs wrap around, so the sign of their difference says which is older.
+pub(super) fn precedes(xid: u32, other: u32) -> bool {
+    xid.wrapping_sub(other).cast_signed() < 0
 }

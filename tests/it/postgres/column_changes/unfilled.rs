@@ -1,0 +1,68 @@
+//! Tests rows in which neither the application nor the migration has filled a replacement column.
+
+use super::fixture::{Fixture, Mode, Timing};
+use crate::support::Server;
+
+on_postgres!(
+    a_streamed_row_with_only_the_old_key_needs_one_reload,
+    polling_waits_while_a_key_may_be_a_volatile_default,
+    polling_waits_after_a_partial_copy_and_a_rewrite,
+);
+
+async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
+    let mut fixture = Fixture::new(server, Mode::Wal, Timing::RelayDown).await;
+    fixture.start_without_parked_events().await;
+    fixture.stop_relay().await;
+    fixture.written_columns.insert("job_id", "/key");
+    fixture.migrate("ALTER TABLE $table ADD job_id text").await;
+    fixture.replace_in_settings("order_id", "job_id");
+    fixture.end_deployment().await;
+
+    fixture.written_columns.remove("job_id");
+    fixture.write_events().await;
+    // These events have their key, but must not overtake the held ones.
+    fixture.written_columns.insert("job_id", "/key");
+    fixture.write_events().await;
+    fixture.wait_until_true("SELECT count(*) = 4 FROM pgoutbox.parked").await;
+
+    let setting = "former_columns: {job_id: order_id}";
+    let is_proposed = format!("SELECT bool_or(fix LIKE '%`{setting}`%') FROM pgoutbox.parked");
+    fixture.wait_until_true(&is_proposed).await;
+    fixture.paste_table_setting(setting);
+    fixture.reload().await;
+    fixture.written_columns.remove("job_id");
+    fixture.write_events().await;
+    fixture.assert_settled().await;
+}
+
+async fn polling_waits_while_a_key_may_be_a_volatile_default(server: Server) {
+    let migration = "UPDATE $table SET note = order_id;
+                     ALTER TABLE $table DROP order_id, ADD job_id text DEFAULT random()::text";
+    assert_waits_until_filled_in(server, migration).await;
+}
+
+async fn polling_waits_after_a_partial_copy_and_a_rewrite(server: Server) {
+    let migration = "UPDATE $table SET note = order_id;
+                     ALTER TABLE $table DROP order_id, ADD job_id text;
+                     UPDATE $table SET job_id = note WHERE note = 'live';
+                     ALTER TABLE $table ALTER id TYPE bigint";
+    assert_waits_until_filled_in(server, migration).await;
+}
+
+/// `migration` must replace `order_id` with `job_id`, and save the old keys in `note`.
+async fn assert_waits_until_filled_in(server: Server, migration: &str) {
+    let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
+    fixture.start_without_parked_events().await;
+    fixture.begin_deployment().await;
+    fixture.switch_writes("order_id", "job_id");
+    fixture.migrate(migration).await;
+    let fix = fixture.end_deployment_with_hold("has no column `order_id` any more").await;
+    fixture.apply_fix(&fix).await;
+
+    fixture.wait_for_status("fill in `job_id`").await;
+    fixture
+        .wait_until_true("SELECT bool_or(relay::text LIKE '%job_id%') FROM pgoutbox.relay")
+        .await;
+    fixture.migrate("UPDATE $table SET job_id = coalesce(note, job_id)").await;
+    fixture.assert_settled().await;
+}
