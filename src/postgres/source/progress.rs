@@ -19,6 +19,7 @@
 //! | `overlap` | Recognizes the streamed events that a backfill has already settled, so that they are not sent twice |
 //! | `permit`, `stream` | The messages between the reader and the tracker, and how the reader applies a permit |
 //! | `survey`, `backfill` | Measure the unprocessed rows of pinned tables, and end the session so that their backfill can run |
+//! | `successors` | Delays the backfill of a table until the events of the one that it has replaced are settled |
 //! | `interface` | The inputs, effects and queries that the tracker exchanges with its driver |
 //! | `schedule`, `check` | When the next check runs, and which queries it issues |
 //! | `checkpoint`, `change` | Which snapshots are stored, and the description of one write of the stored state |
@@ -31,6 +32,7 @@ mod survey;
 mod interface;
 mod schedule;
 mod checkpoint;
+mod successors;
 mod backfill;
 mod change;
 mod protocol;

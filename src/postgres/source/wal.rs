@@ -316,7 +316,6 @@ impl Wal {
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
             needs_reopen: permit.reopen.is_some(),
-            // This is set once the last transaction before the switch to polling has been read.
             is_exhausted: permit.is_exhausted(&report),
             reader_iterations: self.link.reader_iterations.load(Ordering::Relaxed),
         }

@@ -24,7 +24,7 @@
 //! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
 //! | `renamed_columns` | Keeps stored SQL conditions working after their columns were renamed |
 //! | `partitions` | Preserves the progress of a polled partition that is detached from its table |
-//! | `replacement` | Decides whether a polled table that was renamed aside is drained before the one that has taken its name |
+//! | `replacement` | Decides how the events of a table that was renamed aside precede those of the one that has taken its name |
 //! | `horizon`, `exemption` | Record which rows need no receipt |
 //! | `deployment` | Records whether the relay is configured or a trial, and which sinks it has |
 

@@ -17,6 +17,7 @@
 //! | `existing_rows` | The selection of the rows that precede the relay's setup, with `init --existing` |
 //! | `polling` | Polling on servers with restricted functions, and of locked or altered tables |
 //! | `polled_migrations` | A polled table that is replaced, or whose columns change repeatedly, while it has undelivered rows |
+//! | `replaced_tables` | A table that is replaced in WAL mode, or stays configured under its new name |
 //! | `parked` | Parked and skipped events across restores, backfills and renames |
 //! | `repeated_reads` | A backfill that reads the rows of parked and skipped events again |
 //! | `database_defaults` | Polling with unusual database settings, and with a cached sequence |
@@ -64,6 +65,7 @@ mod preflight;
 mod existing_rows;
 mod polling;
 mod polled_migrations;
+mod replaced_tables;
 mod parked;
 mod repeated_reads;
 mod database_defaults;

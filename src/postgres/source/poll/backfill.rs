@@ -116,7 +116,7 @@ impl Poller {
         let state = &self.feed.ledger.state;
         let wanted = self.pinned_tables().filter(|table| {
             self.needs_backfill(table)
-                && !self.replaced.holds_back(table)
+                && !self.awaits_predecessor(table)
                 && state.backfill_target(&self.polling.source, table).is_none()
         });
         let wanted = wanted.map(|table| (Arc::clone(table), SurveyGoal::Target)).collect();

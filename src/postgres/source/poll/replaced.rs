@@ -2,6 +2,9 @@
 //!
 //! The replaced table joins the poller's catalog, and is read like any other. Its events keep the former name, so they share their routes,
 //! ordering keys and parked queues with the successor's. The successor is new, and therefore pinned, so leaving it unread loses no row.
+//!
+//! If the replaced table's new name is configured too, it stays an outbox under that name, and may never run out of rows. Its successor
+//! then waits only until one polling round of it is settled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +13,10 @@ use tracing::info;
 
 use super::poller::Poller;
 use super::probe::probe_for_rows;
-use crate::config::{PostgresConfig, TableConfig};
+use crate::config::{PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::state::State;
+use crate::postgres::store::state::{Source, State};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -72,9 +75,51 @@ impl ReplacedTables {
 }
 
 impl Poller {
+    /// Whether `table` must not be read yet, because the table that it has replaced comes first.
+    pub(super) fn awaits_predecessor(&self, table: &Table) -> bool {
+        let ledger = &self.feed.ledger;
+        // The events of two configured tables have different ordering keys, so it is not enough to dispatch them in order. A release
+        // therefore counts only once it is stored, which proves that the earlier events are settled.
+        self.replaced.holds_back(table)
+            || self.configured_predecessor(&ledger.state, table).is_some()
+            || self.configured_predecessor(ledger.owner.state(), table).is_some()
+    }
+
+    /// Returns the OID of the table that `table` has replaced, if that is polled under its new name.
+    fn configured_predecessor(&self, state: &State, table: &Table) -> Option<u32> {
+        let oid = state.predecessor_of(table.oid)?;
+        let is_polling = self.polling.source.mode == SourceMode::Table
+            && state.checkpoint.source == Source::Tables;
+        let is_configured = self.catalog.tables.contains_key(&oid) && !self.replaced.contains(oid);
+        (is_polling && is_configured).then_some(oid)
+    }
+
+    /// Releases the successors of the configured tables that this session has polled. The rename of a configured table starts a new
+    /// session, so its rounds see every row that was written under the former name.
+    fn release_successors_of_configured_tables(&mut self) {
+        let ledger = &self.feed.ledger;
+        let has_caught_up = |oid: u32| {
+            // Too many rows that wait to be marked make a round skip the rest of their table.
+            let awaits_marks = ledger.mark_queue.waiting().any(|rows| rows.table.oid == oid);
+            self.has_polled && ledger.state.pin_of(oid).is_none() && !awaits_marks
+        };
+        let released: Vec<u32> = self
+            .pinned_tables()
+            .filter(|table| {
+                self.configured_predecessor(&ledger.state, table).is_some_and(has_caught_up)
+            })
+            .map(|table| table.oid)
+            .collect();
+        for oid in released {
+            self.feed.ledger.record(move |state| state.edit_pin(oid, |pin| pin.predecessor = None));
+        }
+    }
+
     /// Releases the successors of the replaced tables that have no rows left to send. With polling by status column, a row counts
     /// as unsent until it is marked. The ledger stores the release only once the table's events are settled.
     pub(super) async fn release_successors(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        self.release_successors_of_configured_tables();
+
         let state = &self.feed.ledger.state;
         let probed: Vec<(&Table, String)> = self
             .replaced

@@ -107,7 +107,7 @@ impl Poller {
 
     /// Whether the table waits for the retry of a failed read, or for the rows of a table that it has replaced.
     pub(super) fn is_suspended(&self, table: &Table) -> bool {
-        !self.tables.is_readable(table.oid, Instant::now()) || self.replaced.holds_back(table)
+        !self.tables.is_readable(table.oid, Instant::now()) || self.awaits_predecessor(table)
     }
 
     /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay that is
@@ -223,7 +223,8 @@ impl Poller {
     pub(super) fn blocking_failure(&self) -> Option<Failure> {
         // A relay with a slot interrupts its stream for a backfill, so one failing table stops everything. A polling relay is stopped
         // only if all tables fail, or wait for a replaced table that does.
-        let waiting_count = self.replaced.tables().count();
+        let waiting_count =
+            self.pinned_tables().filter(|table| self.awaits_predecessor(table)).count();
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot
             || self.tables.recurring_failures().count() + waiting_count
                 >= self.catalog.tables.len();

@@ -26,7 +26,8 @@ use tracing::warn;
 
 use super::overlap::GapWatch;
 use super::permit::MAX_WATCHED_DIGESTS;
-use super::{Permit, ReopenReason, SurveyGoal, SurveyOutcome, TrackerConfig};
+use super::successors::Successors;
+use super::{Permit, ReopenReason, StreamReport, SurveyGoal, SurveyOutcome, TrackerConfig};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::missing_table_failure;
@@ -55,6 +56,8 @@ pub(super) struct PinnedTables {
     ready_at: Option<Lsn>,
     /// Whether a migration has renamed or dropped a configured column during this session.
     has_changed_columns: bool,
+    /// The tables whose backfill must follow the events of a table that they have replaced.
+    successors: Successors,
 }
 
 /// The change of a table's pin that follows from its survey.
@@ -152,6 +155,8 @@ impl PinnedTables {
         if watched.is_empty() {
             self.streamed_digests = Digests::default();
         }
+        self.successors.plan(source, state, catalog);
+        permit.waiting_successors = self.successors.withheld_relations();
         permit.held = held;
         permit.watched = watched;
         self.obstacle = obstacle;
@@ -192,10 +197,18 @@ impl PinnedTables {
         self.ready_at.is_some() || self.unreported_outcomes().next().is_some()
     }
 
+    /// Decides which targets [`Self::changes`] omits; see [`Successors::withhold_targets`].
+    pub(super) fn withhold_targets(&mut self, report: &StreamReport, settled: Lsn, wal_end: Lsn) {
+        self.successors.withhold_targets(&self.outcomes, report, settled, wal_end);
+    }
+
     /// Returns the pin changes to store, with each table's OID. All events before the position `settled` are settled.
     pub(super) fn changes(&self, settled: Lsn) -> Vec<(u32, PinChange)> {
         let change = |table: &Arc<Table>, outcome: &SurveyOutcome| match outcome {
             SurveyOutcome::Running => None,
+            SurveyOutcome::Target(_) if self.successors.is_withheld(table.oid) => {
+                Some(PinChange::ClearError)
+            }
             SurveyOutcome::Target(target) => {
                 Some(PinChange::Target(Arc::clone(table), target.clone()))
             }
@@ -261,7 +274,9 @@ impl PinnedTables {
             self.ready_at = Some(written_to);
         }
 
-        let mut outcomes = self.outcomes.iter();
+        // A withheld target may itself be waiting for the next session.
+        let mut outcomes =
+            self.outcomes.iter().filter(|(table, _)| !self.successors.is_withheld(table.oid));
         // A survey whose outcome is a `Target` counts as unfinished until that target is stored.
         let is_surveying = outcomes.any(|(_, outcome)| {
             matches!(outcome, SurveyOutcome::Running | SurveyOutcome::Target(_))

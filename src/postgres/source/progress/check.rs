@@ -317,6 +317,10 @@ impl Tracker {
             self.permit.stored < position && position < self.permit.barrier
         });
 
+        if let Some(settled) = *settled {
+            self.pinned.withhold_targets(&self.report, settled, snapshot.wal_end);
+        }
+
         let is_final = self.closing == Some(Closing::FinalCheckpoint);
         let stored = &self.state.checkpoint.progress;
         let mut change = StateChange {

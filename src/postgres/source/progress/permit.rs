@@ -41,6 +41,8 @@ pub struct StreamReport {
     pub transactions: u64,
     /// Since when the reader has been waiting at the gate, or at the end of a drain.
     pub blocked_since: Option<Instant>,
+    /// The OID of the relation whose row waits at the gate, if that relation is among [`Permit::held`].
+    pub held_relation: Option<u32>,
     /// The hashes of the streamed rows of [`Permit::watched`] that the tracker has not taken yet. The tracker unpins such a table without
     /// a backfill if the hashes show that the slot has streamed all its unprocessed rows.
     pub watched_digests: Vec<u64>,
@@ -106,6 +108,8 @@ pub struct Permit {
     pub(super) end_fallback_at_reconnects: Option<u32>,
     /// The OIDs of the relations whose rows wait at the gate until the session ends, for example for a backfill.
     pub(super) held: BTreeSet<u32>,
+    /// The held relations whose backfill waits for the events of a table that they have replaced.
+    pub(super) waiting_successors: BTreeSet<u32>,
     /// The OIDs of the relations that are pinned but keep streaming, because they cannot be backfilled automatically.
     pub(super) watched: BTreeSet<u32>,
     /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows again.
@@ -186,9 +190,11 @@ impl Permit {
         self.catalog_check.is_some()
     }
 
-    /// Whether a drain has read its last transaction.
+    /// Whether nothing more is read until all events are settled: a drain has read its last transaction, or the reader has reached a
+    /// table that waits for the events of the one that it has replaced.
     pub fn is_exhausted(&self, report: &StreamReport) -> bool {
         self.drain_end.is_some_and(|end| report.idle_position >= end)
+            || report.held_relation.is_some_and(|oid| self.waiting_successors.contains(&oid))
     }
 
     /// Returns the problem that has kept the reader blocked for [`STALL_THRESHOLD`] or longer, if any.

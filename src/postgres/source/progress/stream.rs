@@ -196,7 +196,9 @@ impl StreamState {
             self.request_check(Urgency::Immediate);
         }
 
-        let is_admitted = is_checked && rewound.is_none() && !self.permit.held.contains(&relation);
+        let is_held = self.permit.held.contains(&relation);
+        self.report.held_relation = is_held.then_some(relation);
+        let is_admitted = is_checked && rewound.is_none() && !is_held;
         if is_admitted {
             self.report.blocked_since = None;
             self.unchecked.remove(&relation);

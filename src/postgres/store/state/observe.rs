@@ -69,9 +69,14 @@ impl State {
                 self.registry_mut().tables.insert(table.oid, entry);
             }
         }
+        // The slot can still have events of a dropped table, so that counts as a predecessor too.
+        let predecessors = self.find_predecessors(catalog);
         self.registry_mut().tables.retain(|oid, _| !catalog.dropped.contains(oid));
         for table in catalog.tables.values() {
             self.reconcile_table(table);
+        }
+        for (oid, predecessor) in predecessors {
+            self.edit_pin(oid, |pin| pin.predecessor = Some(predecessor));
         }
 
         // A known table that is no longer configured may have become part of a configured one. Otherwise it is pinned.

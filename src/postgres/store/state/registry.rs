@@ -153,6 +153,9 @@ pub struct Pin {
     /// Is set while the stream may wait for the `SELECT` privilege on a new table that matches a pattern.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grant_wait: Option<GrantWait>,
+    /// The OID of the table whose name this new table has taken, and whose events must be settled before this one is read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub predecessor: Option<u32>,
 }
 
 /// Maps a partition's OID to the progress at which it left its parent, or to `None` while the parent's progress holds for it.
@@ -282,6 +285,7 @@ impl Pin {
             target: None,
             inherited: Vec::new(),
             grant_wait: None,
+            predecessor: None,
         }
     }
 }

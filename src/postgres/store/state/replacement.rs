@@ -3,12 +3,35 @@
 //! A polling relay *drains* the replaced table: it sends the remaining rows before it reads the successor. Afterwards the table is
 //! *superseded*, and is not read again, because its rows would follow newer events of their keys. It is superseded at once if a slot
 //! delivers its rows, or if an earlier version of pgoutbox has already read the successor.
+//!
+//! The successor's pin also names the replaced table as its *predecessor*. That makes the successor wait where no drain is needed: for the
+//! events in the slot (`source::progress::successors`), or for a polled table that is configured under its new name too.
+
+use std::collections::BTreeMap;
 
 use super::{Repair, Source, State};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::table::{Catalog, Table};
 
 impl State {
+    /// Returns the OID of the table that the pinned table `oid` has replaced.
+    pub fn predecessor_of(&self, oid: u32) -> Option<u32> {
+        self.pin_of(oid)?.predecessor
+    }
+
+    /// Maps the OID of each table that has no entry yet to that of the table whose name it has taken, if any. A table that has become its
+    /// partition does not count, because the backfill reads both in order.
+    pub(super) fn find_predecessors(&self, catalog: &Catalog) -> BTreeMap<u32, u32> {
+        let predecessor = |table: &Table| {
+            let (oid, _) = self.registry.tables.iter().rfind(|(oid, entry)| {
+                entry.name == table.name && !entry.is_superseded && !table.member_oids.contains(oid)
+            })?;
+            Some((table.oid, *oid))
+        };
+        let new_tables = catalog.tables.values().filter(|table| self.entry(table.oid).is_none());
+        new_tables.filter_map(|table| predecessor(table)).collect()
+    }
+
     /// Returns the successor that must not be read until the unconfigured table `oid` is drained.
     pub fn waiting_successor<'a>(
         &self,

@@ -1,0 +1,104 @@
+//! Delays the backfill of a *successor*, a new table that has taken the name of its *predecessor*.
+//!
+//! A backfill runs ahead of whatever the slot still has, and does not read the predecessor's rows, so it would overtake them. Any session
+//! starts a backfill whose target is stored. The tracker therefore withholds the successor's target until the stream is settled up to
+//! the successor's first row, or up to a position that follows the replacement.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
+use std::sync::Arc;
+
+use super::{StreamReport, SurveyOutcome};
+use crate::config::PostgresConfig;
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::lsn::Lsn;
+
+#[derive(Debug, Default)]
+pub(super) struct Successors {
+    /// The successors that await a backfill, by OID.
+    tables: BTreeMap<u32, Successor>,
+    /// The OIDs of those whose measured target must not be stored yet.
+    withheld: BTreeSet<u32>,
+}
+
+#[derive(Debug)]
+struct Successor {
+    table: Arc<Table>,
+    predecessor: u32,
+    /// Whether the predecessor is configured under its new name, and has a backfill of its own to run first.
+    follows_backfill: bool,
+    /// A position that follows the replacement. It is `None` until the target is measured.
+    replaced_before: Option<Lsn>,
+}
+
+impl Successors {
+    /// Finds the successors among the pinned tables.
+    pub(super) fn plan(&mut self, source: &PostgresConfig, state: &State, catalog: &Catalog) {
+        let earlier = std::mem::take(&mut self.tables);
+        for table in catalog.tables.values() {
+            if let Some(predecessor) = state.predecessor_of(table.oid)
+                && state.will_backfill(source, table)
+            {
+                let configured = catalog.tables.get(&predecessor);
+                let successor = Successor {
+                    table: Arc::clone(table),
+                    predecessor,
+                    follows_backfill: configured.is_some_and(|it| state.will_backfill(source, it)),
+                    replaced_before: earlier.get(&table.oid).and_then(|it| it.replaced_before),
+                };
+                self.tables.insert(table.oid, successor);
+            }
+        }
+    }
+
+    /// Decides which targets to withhold, given that all events before `settled` are settled. `wal_end` must have been read after the
+    /// finished surveys began.
+    pub(super) fn withhold_targets(
+        &mut self,
+        outcomes: &[(Arc<Table>, SurveyOutcome)],
+        report: &StreamReport,
+        settled: Lsn,
+        wal_end: Lsn,
+    ) {
+        let reached = match report.held_relation {
+            Some(relation) if report.last_event_end <= settled => self.lineage(relation),
+            _ => BTreeSet::new(),
+        };
+
+        self.withheld.clear();
+        for (table, outcome) in outcomes {
+            if let SurveyOutcome::Target(target) = outcome
+                && let Some(successor) = self.tables.get_mut(&table.oid)
+            {
+                let replaced_before = *successor.replaced_before.get_or_insert(wal_end);
+                let is_backlog_settled = replaced_before <= settled || reached.contains(&table.oid);
+                // An empty target leaves all rows to the slot, which has them in order.
+                let may_overtake_slot = !is_backlog_settled && !target.is_empty();
+                if may_overtake_slot || successor.follows_backfill {
+                    self.withheld.insert(table.oid);
+                }
+            }
+        }
+    }
+
+    pub(super) fn is_withheld(&self, oid: u32) -> bool {
+        self.withheld.contains(&oid)
+    }
+
+    /// Returns the OIDs of the withheld tables and their partitions.
+    pub(super) fn withheld_relations(&self) -> BTreeSet<u32> {
+        let withheld = self.tables.values().filter(|it| self.is_withheld(it.table.oid));
+        withheld.flat_map(|it| &it.table.member_oids).copied().collect()
+    }
+
+    /// Returns the OIDs of the successor to which `relation` belongs, and of the tables that had its name before. A row of that
+    /// relation follows all their replacements.
+    fn lineage(&self, relation: u32) -> BTreeSet<u32> {
+        let newest = self.tables.values().find(|it| it.table.member_oids.contains(&relation));
+        iter::successors(newest, |it| self.tables.get(&it.predecessor))
+            .take(self.tables.len())
+            .map(|it| it.table.oid)
+            .collect()
+    }
+}

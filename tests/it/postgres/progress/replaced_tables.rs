@@ -1,0 +1,68 @@
+//! Tests that a replaced table's backlog precedes the rows of the table that has taken its name, in WAL mode and if both are configured.
+
+use serde_json::json;
+
+use super::fixture::{Fixture, PUBLISH_OUTBOX, ScenarioResult, expect_first_deliveries};
+use crate::support::Relay;
+
+scenarios!(
+    the_backlog_in_the_slot_comes_first,
+    a_streamed_table_that_stays_configured_comes_first,
+    a_polled_table_that_stays_configured_comes_first,
+);
+
+const REPLACE_OUTBOX: &str = "ALTER TABLE outbox RENAME TO outbox_old;
+    CREATE TABLE outbox (LIKE outbox_old INCLUDING ALL); GRANT SELECT ON outbox TO $name";
+
+/// The backfill of `other` ends the first session before the stream has reached event 1.
+async fn the_backlog_in_the_slot_comes_first(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("tables", json!(["public.o*"]));
+    fixture.admin_command(&["init"]);
+    fixture
+        .run_sql(
+            "CREATE TABLE other (LIKE outbox INCLUDING ALL); GRANT SELECT ON other TO $name;
+             ALTER PUBLICATION $name ADD TABLE other;
+             INSERT INTO other (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'b', 'happened', '{}')",
+        )
+        .await;
+    fixture.insert_event(1).await;
+    fixture.run_sql(REPLACE_OUTBOX).await;
+    fixture.insert_event(2).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    fixture.insert_event(3).await;
+
+    let relay = Relay::start(&fixture.settings);
+    expect_first_deliveries(&relay, &[1, 2, 3]).await
+}
+
+/// The running relay holds event 1 until its next session, because the table was renamed. The slot has no row of the new table.
+async fn a_streamed_table_that_stays_configured_comes_first(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
+
+    fixture.run_sql("BEGIN").await;
+    fixture.insert_event(1).await;
+    fixture.run_sql(REPLACE_OUTBOX).await;
+    fixture.insert_event(2).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    fixture.run_sql("COMMIT").await;
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+async fn a_polled_table_that_stays_configured_comes_first(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("mode", "table");
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    fixture.run_sql(REPLACE_OUTBOX).await;
+    fixture.insert_event(2).await;
+
+    fixture.run_sql("REVOKE SELECT ON outbox_old FROM $name").await;
+    let relay = Relay::start(&fixture.settings);
+    fixture.wait_for_stored_state("registry::text ~ 'polling is suspended'").await;
+    fixture.run_sql("GRANT SELECT ON outbox_old TO $name").await;
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
