@@ -102,7 +102,8 @@ pub(super) async fn run_steps(
         }
         init.ensure_daily_partitions().await?;
         init.ensure_schedule_tables().await?;
-        return init.set_up_polling().await;
+        init.set_up_polling().await?;
+        return init.record_schedule_columns().await;
     }
 
     // In WAL mode, each shard has its own publication. An unsharded relay counts as one shard. A relay without `slot` uses a
@@ -138,6 +139,7 @@ pub(super) async fn run_steps(
             )?;
         }
     }
+    init.record_schedule_columns().await?;
 
     // A role without the REPLICATION attribute may still be able to replicate, because managed services use role
     // memberships instead. So `init` tries to connect, and only warns: granting the privilege is left to a superuser.

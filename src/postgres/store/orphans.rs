@@ -1,7 +1,7 @@
 //! Finds the extra rows of `pgoutbox.relay` whose relays are gone, so that `drop` deletes them and a new relay inherits none.
 //!
 //! The incomplete keys (`<set>/keys/state`) and the pauses (`<set>/pause/state`) belong to a set of shards. The acknowledgement of
-//! the pauses (`<slot>/owner/state`) belongs to one relay.
+//! the pauses (`<slot>/owner/state`) belongs to one relay. A schedule's columns (`<set>/<table>/schedule/state`) belong to the set.
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
@@ -11,7 +11,7 @@ use crate::primitives::failure::Failure;
 pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
     // A shard stores its set name in the JSON of the column `resend`. For a relay without shards, the set name is its slot.
     format!(
-        "CASE WHEN slot LIKE '%/keys/state' OR slot LIKE '%/pause/state' THEN NOT EXISTS (
+        "CASE WHEN slot LIKE '%/keys/state' OR slot LIKE '%/pause/state' OR slot LIKE '%/schedule/state' THEN NOT EXISTS (
              SELECT FROM pgoutbox.relay AS member
              WHERE NOT ({is_leaving}) AND coalesce(to_jsonb(member) #>> '{{resend,shard,set}}', member.slot) = split_part(relay.slot, '/', 1))
          WHEN slot LIKE '%/owner/state' THEN NOT EXISTS (

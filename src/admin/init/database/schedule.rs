@@ -57,6 +57,17 @@ impl Init<'_> {
         Ok(())
     }
 
+    /// Records the columns of each schedule table. This must follow the creation of the relay's state, which clears unused rows.
+    pub(super) async fn record_schedule_columns(&mut self) -> Result<(), Failure> {
+        let Context { config, session, .. } = self.context;
+        for mut table in ScheduleTable::all(&config.source) {
+            if let Err(failure) = Box::pin(table.record_columns(session, &config.source)).await {
+                self.warn_of(&failure)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Gives the schedule table the owner of its outbox, and warns if that fails.
     async fn repair_owner(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
         let session = self.context.session;

@@ -7,12 +7,12 @@ WITH pair AS (
     JOIN pg_class AS class ON relnamespace = schema.oid AND relname = parts[2]::name
 ), target AS (
     SELECT attname, attnum, atttypid, format_type(atttypid, atttypmod) AS type_name, $is_fresh$ AS is_fresh,
-           attnotnull AND NOT atthasdef AS is_required, xmin AS target_xid,
+           attnotnull AND NOT atthasdef AS is_required,
            (SELECT CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum) AS own_default,
            CASE WHEN attname = $mark$ THEN $unsent$ WHEN NOT atthasdef AND attidentity = '' THEN 'now()' END AS fresh_value
     FROM pg_attribute, pair WHERE attrelid = outbox AND attnum > 0 AND NOT attisdropped
 ), scheduled AS (
-    SELECT attname AS source_name, atttypid AS source_type, attnum AS source_number, xmin AS source_xid,
+    SELECT attname AS source_name, atttypid AS source_type,
            -- This is the column's value in the rows that are older than it.
            array_to_string(attmissingval, '') AS fast_default
     FROM pg_attribute, pair
@@ -26,37 +26,11 @@ WITH pair AS (
     FROM unnest($former_names$::name[], $current_names$::name[]) AS recorded (former_name, current_name)
     WHERE former_name IN (SELECT source_name FROM scheduled) AND current_name NOT IN (SELECT source_name FROM scheduled)
 ), source AS (
-    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type, source_number, source_xid, fast_default
+    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type, fast_default
     FROM scheduled LEFT JOIN renamed ON former_name = source_name AND NOT is_ambiguous
 ), paired AS (
     SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(source_name) END AS expression
     FROM target FULL JOIN source USING (attname)
-), creation AS (
-    -- `init` copies the outbox's columns, drops some of them, and adds five, of which this is the last.
-    SELECT xmin AS creation_xid, attnum AS last_original_number, attnum - 5 AS copied_columns
-    FROM pg_attribute, pair WHERE attrelid = schedule AND attname = 'schedule_retry_at'
-), drops AS (
-    -- The columns that either table has lost since then. Transaction IDs can be compared only within a limited distance.
-    SELECT attrelid = schedule AS is_in_schedule, attnum AS dropped_number, xmin AS drop_xid
-    FROM pg_attribute, pair, creation
-    WHERE attrelid IN (outbox, schedule) AND attisdropped
-      AND age(xmin) BETWEEN 0 AND 1 << 30 AND age(creation_xid) NOT BETWEEN 0 AND age(xmin)
-), readded AS (
-    -- The columns that were dropped and added again in the schedule table alone. The catalog forgets a dropped column's name, so
-    -- these are the ones that were added after a drop, although they are not new in the outbox.
-    SELECT DISTINCT ON (attname) attname, source_name, fast_default, drop_xid,
-           -- A row that the migration has written counts as filled in, unless it has rewritten the table, and with it the primary key.
-           CASE WHEN EXISTS (SELECT FROM pg_index JOIN pg_class AS class ON class.oid = indexrelid
-                             WHERE indrelid = schedule AND indisprimary AND class.xmin = drop_xid)
-                THEN '>=' ELSE '>' END AS age_operator
-    FROM paired, pair, creation, drops
-    WHERE attname = ANY ($event_columns$) AND NOT is_fresh AND is_in_schedule
-      AND source_number > greatest(last_original_number, dropped_number) AND age(source_xid) BETWEEN 0 AND age(drop_xid)
-      -- Either `init` has copied the column from this very outbox, or it is older than a drop that has no counterpart there.
-      AND (attnum <= copied_columns AND outbox < schedule
-           OR age(target_xid) NOT BETWEEN 0 AND age(drop_xid)
-              AND (SELECT count(*) FILTER (WHERE counted.is_in_schedule) > count(*) FILTER (WHERE NOT counted.is_in_schedule) FROM drops AS counted))
-    ORDER BY attname, age(drop_xid)
 ), losses AS (
     -- For each column that replaces another, the SQL that yields its name if the row `candidate` has lost that value.
     SELECT format('CASE WHEN extract(epoch FROM candidate.schedule_created_at) * 1000000 <= %s AND (%s) THEN %L END', replaced_at_micros, CASE
@@ -72,14 +46,16 @@ WITH pair AS (
         -- A schedule table that has kept the former column still has its values.
         ELSE source_name = attname OR EXISTS (SELECT FROM pg_attribute, pair WHERE attrelid = schedule AND attisdropped) END
     UNION ALL
-    -- Rescheduling changes a row's `xmin`, so a row is also older than the drop if a later row is. The search for that one is bounded.
-    SELECT format('CASE WHEN (num_nulls(candidate.%1$I) = 1 OR %2$s) AND (age(candidate.xmin) %3$s OR candidate.schedule_id < (
-                       SELECT max(schedule_id) FROM (SELECT schedule_id, xmin AS row_xid FROM %4$s ORDER BY schedule_id LIMIT 10000) AS oldest
-                       WHERE age(row_xid) %3$s) AND candidate.xmin <> %5$L::xid) THEN %6$L END',
-                  source_name,
-                  CASE WHEN fast_default IS NULL THEN 'false' ELSE format('concat(candidate.%I) = %L', source_name, fast_default) END,
-                  format('%s age(%L::xid)', age_operator, drop_xid), $schedule_name$, drop_xid, attname)
-    FROM readded
+    -- The same for the losses in the schedule table's own history.
+    SELECT format('CASE WHEN extract(epoch FROM candidate.schedule_created_at) * 1000000 <= %s AND (%s) THEN %L END', noticed_micros::bigint, CASE
+               WHEN source_name IS NULL OR is_unsure THEN 'true'
+               ELSE format('num_nulls(candidate.%1$I) = 1 OR concat(candidate.%1$I) = %2$L', source_name, initial_default)
+           END, attname)
+    FROM paired, (SELECT $history$::jsonb AS history) AS stored, jsonb_each_text(history -> 'losses') AS loss (lost_name, noticed_micros),
+         jsonb_to_record(coalesce(history -> 'columns' -> source_name::text, '{}')) AS recorded (initial_default text, is_unsure boolean)
+    WHERE attname = ANY ($event_columns$) AND NOT is_fresh
+      AND (lost_name = coalesce(source_name, attname) OR lost_name NOT IN (SELECT attname FROM target)
+           AND (lost_name, attname) IN (SELECT * FROM unnest($former_names$, $current_names$)))
 ), obstacles (rank, obstacle, fix) AS (
     SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
     UNION ALL

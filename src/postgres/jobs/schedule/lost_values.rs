@@ -3,7 +3,7 @@
 //! In the outbox, such a row would look new, and be sent with NULL. It therefore stays in the schedule table. So do all later rows,
 //! because the lost value may be the key.
 //!
-//! The outbox's column history reveals a migration of both tables. `layout.sql` infers one of the schedule table alone from the catalog.
+//! The outbox's column history reveals a migration of both tables. The module `history` reveals one of the schedule table alone.
 
 use serde::Deserialize;
 
@@ -35,7 +35,9 @@ impl ScheduleTable {
         &self,
         session: &SqlSession,
     ) -> Result<Option<String>, Failure> {
-        if self.described_outbox().is_none() {
+        if !self.history.has_losses()
+            && self.described_outbox().is_none_or(|outbox| outbox.replacement_columns().is_empty())
+        {
             return Ok(None);
         }
         let sql = self.sql("SELECT lost_columns_sql FROM ($layout$) AS layout");
@@ -59,7 +61,9 @@ impl ScheduleTable {
         }
 
         let mut columns = outbox.replacement_columns();
-        columns.retain(|column| affected.iter().any(|it| it.name == column.name));
+        columns.retain(|column| {
+            affected.iter().any(|it| it.name == column.name) && !self.is_unsure(column.name)
+        });
         let Some(failure) = outbox.lost_values_failure(&columns) else {
             return Ok(Some(self.readded_columns_failure(&affected)));
         };
@@ -73,19 +77,23 @@ impl ScheduleTable {
         Ok(Some(self.obstacle_failure(&problem).fix(fix)))
     }
 
-    /// Describes columns that only the schedule table has replaced. The printed `UPDATE` makes all rows newer than that migration.
+    /// Describes columns that only the schedule table has replaced.
     fn readded_columns_failure(&self, affected: &[AffectedColumn]) -> Failure {
-        let mut names: Vec<_> =
-            affected.iter().map(|column| format!("`{}`", column.name)).collect();
-        names.sort();
-        let names = names.join(" and ");
+        let mut columns: Vec<&str> = affected.iter().map(|column| column.name.as_str()).collect();
+        columns.sort_unstable();
+        let names = format!("`{}`", columns.join("` and `"));
         let problem = format!(
-            "due rows have no value for {names}, which a migration has replaced in the schedule table"
+            "due rows have no value for {names}, which a migration has dropped or replaced in the schedule table"
         );
-        let table = self.name.sql();
+        let accept = self.acceptance_advice(&columns);
+        let condition = if columns.iter().any(|name| self.is_unsure(name)) {
+            "the relay cannot tell your values from a default, so afterwards"
+        } else {
+            "or to send the rows as they are,"
+        };
         self.obstacle_failure(&problem).fix(format!(
-            "fill in {names} in the older rows; or to send them with NULL or the default, run \
-             `UPDATE {table} SET deliver_at = deliver_at` (events whose key has changed are not kept in order)"
+            "fill in {names} in the older rows, after adding any missing column; {condition} {accept} \
+             (events whose key has changed are not kept in order)"
         ))
     }
 }

@@ -34,7 +34,8 @@ BEGIN
         RAISE USING MESSAGE = layout.obstacle;
     END IF;
     -- A migration of the schedule table has outdated the check for lost values in `select.sql`. The next round repeats it.
-    IF layout.lost_columns_sql IS DISTINCT FROM $checked_lost_columns$ THEN
+    IF layout.lost_columns_sql IS DISTINCT FROM $checked_lost_columns$ OR NOT $observed_columns$ <@ ARRAY(
+        SELECT concat(attnum, ' ', attname) FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND NOT attisdropped) THEN
         RETURN;
     END IF;
 

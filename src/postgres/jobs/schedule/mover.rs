@@ -36,6 +36,8 @@ const TARGET_MOVE_TIME: Duration = Duration::from_millis(250);
 const FAILURE_SHRINK_FACTOR: u64 = 8;
 const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 const FAILED_ROUND_DELAY: Duration = Duration::from_secs(1);
+/// How often a table's columns are recorded while no row is due.
+const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Spawns the task, if any outbox has a schedule table. Dropping the result aborts it.
@@ -99,6 +101,7 @@ async fn run(
         // The tables take turns to be first.
         tables.rotate_left(1);
         for table in &mut tables {
+            table.record_columns_if_due(session).await;
             let moved = table.move_due_rows(session, allowance).await;
             pace.on_moved(moved);
             allowance = allowance.saturating_sub(moved);
@@ -119,6 +122,7 @@ struct TableMover {
     /// rows of such a table.
     logged_subscription: Option<String>,
     paused_until: Instant,
+    record_columns_at: Instant,
     warnings: LogLimit,
 }
 
@@ -132,7 +136,20 @@ impl TableMover {
             skips_locked: false,
             logged_subscription: None,
             paused_until: Instant::now(),
+            record_columns_at: Instant::now(),
             warnings: LogLimit::new(LOG_INTERVAL),
+        }
+    }
+
+    /// Notices a migration early, because every row that is created until then may count as older than it.
+    async fn record_columns_if_due(&mut self, session: &SqlSession) {
+        if Instant::now() < self.record_columns_at {
+            return;
+        }
+        self.record_columns_at = Instant::now() + RECORD_INTERVAL;
+        if let Err(failure) = Box::pin(self.table.record_columns(session, &self.source)).await {
+            // A round with due rows tries again, and warns.
+            debug!(%failure, "cannot record the columns of a schedule table");
         }
     }
 

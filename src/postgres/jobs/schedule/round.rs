@@ -147,6 +147,7 @@ impl MoveRound<'_> {
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
         // The transaction switches to the move's timeout after the selection. `followed_by` makes the client wait for the longer one.
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
+        Box::pin(self.table.record_columns(session, self.source)).await?;
         let lost_columns = self.table.lost_columns_sql(session).await?;
         let sql = self.move_sql(&key, position, lost_columns.as_deref());
         let moved = match session.query_text_rows(&operation, limits, &sql).await {

@@ -187,6 +187,7 @@ impl ScheduleTable {
         // An obstacle is a problem that keeps all rows from being moved.
         let mut obstacle = self.obstacle(session).await?;
         if obstacle.is_none() {
+            Box::pin(self.observe_columns(session, source)).await?;
             obstacle = Box::pin(self.lost_values(session)).await?;
         }
         let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
+use super::history::ScheduleHistory;
 use super::lost_values::event_columns;
 use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
 use crate::outbox::{Role, RoleSource};
@@ -79,6 +80,11 @@ pub struct ScheduleTable {
     described_outbox: Option<Arc<Table>>,
     /// The columns of the described outbox whose values a scheduled row must not lose.
     event_columns: Vec<String>,
+    pub(super) history: ScheduleHistory,
+    /// The name of the row that stores `history`, as an SQL literal. Without stored state, the history is only kept in memory.
+    pub(super) history_row: Option<String>,
+    /// The number and name of each of this table's columns when `history` was last updated.
+    pub(super) observed_columns: Vec<String>,
 }
 
 impl ScheduleTable {
@@ -93,6 +99,9 @@ impl ScheduleTable {
                 role: None,
                 described_outbox: None,
                 event_columns: Vec::new(),
+                history: ScheduleHistory::default(),
+                history_row: None,
+                observed_columns: Vec::new(),
             })
         };
         source.tables.iter().filter_map(schedule_of).collect()
@@ -181,7 +190,7 @@ impl ScheduleTable {
     }
 
     /// Returns pairs of a former and the current name of an outbox column. The schedule table may still have the former one.
-    fn renamed_columns(&self) -> BTreeSet<(&str, &str)> {
+    pub(super) fn renamed_columns(&self) -> BTreeSet<(&str, &str)> {
         let mut pairs = BTreeSet::new();
         let Some(outbox) = &self.described_outbox else { return pairs };
         for column in &outbox.shape.columns {
@@ -276,6 +285,8 @@ impl ScheduleTable {
                 ("$times$", &text_array(time_columns)),
                 ("$described_columns$", &text_array(described_columns)),
                 ("$event_columns$", &text_array(&self.event_columns)),
+                ("$history$", &self.history.sql()),
+                ("$observed_columns$", &text_array(&self.observed_columns)),
                 ("$replaced_names$", &text_array(replaced.iter().map(|it| it.name))),
                 ("$replaced_keys$", &text_array(replaced_keys)),
                 ("$replaced_times$", &text_array(replaced_times)),

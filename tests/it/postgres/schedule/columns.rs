@@ -123,7 +123,8 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
 }
 
 async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Server) {
-    for (default, accepts_default) in [("NULL", false), ("'unknown'", true)] {
+    let volatile = "concat('unknown', left(random()::text, 0))";
+    for (default, accepts_default) in [("NULL", false), ("'unknown'", true), (volatile, true)] {
         let fixture = Fixture::initialized(server).await;
         fixture.add_events("old,pending", "1 day").await;
         fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP event_type, ADD event_type text DEFAULT {default}")).await;
@@ -155,9 +156,13 @@ async fn genuine_nulls_do_not_stop_the_schedule(server: Server) {
         id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, payload jsonb, unused text,
         created_at timestamptz NOT NULL DEFAULT now(), seq bigserial)";
     let fixture = Fixture::with_setup_sql(server, outbox, |settings| settings).await;
+    fixture
+        .run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP aggregate_id, ADD aggregate_id text"))
+        .await;
+    // This notices the migration.
+    fixture.init().unwrap();
     // The row is newer than the replaced key, no event depends on `unused`, and `event_type` is new in both tables.
     for statement in [
-        format!("ALTER TABLE {SCHEDULE_TABLE} DROP aggregate_id, ADD aggregate_id text"),
         format!(
             "INSERT INTO {SCHEDULE_TABLE} (aggregate_type, deliver_at) VALUES ('order', now())"
         ),

@@ -1,0 +1,221 @@
+//! Records a schedule table's own columns, to notice when a migration drops one and thereby destroys its pending values.
+//!
+//! A rename keeps a column's number, whereas a dropped and added column gets a new one. All shards share the history. It is JSON in
+//! the row `<set>/<table>/schedule/state` of `pgoutbox.relay`, which earlier releases ignore. Only `init` and the mover write it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::table::ScheduleTable;
+use crate::config::PostgresConfig;
+use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::replication::quote::{literal, text_array};
+use crate::primitives::failure::Failure;
+
+/// Selects an [`Observation`], if the table exists. It needs no privilege and locks no table.
+const OBSERVE: &str = "
+SELECT concat(system_identifier, '/', class.oid) AS identity, relfilenode::bigint AS file,
+       (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now_micros,
+       (SELECT json_object_agg(attname, json_build_object('number', attnum, 'initial_default', array_to_string(attmissingval, '')))
+        FROM pg_attribute WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped) AS columns,
+       EXISTS (SELECT FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname = 'polled'
+               WHERE state.relnamespace = class.relnamespace AND state.relname = 'relay'
+                 AND has_schema_privilege(state.relnamespace, 'USAGE') AND has_table_privilege(state.oid, 'SELECT')) AS has_state
+FROM pg_class AS class, pg_control_system()
+WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name";
+
+#[derive(Deserialize)]
+struct Observation {
+    identity: String,
+    file: i64,
+    now_micros: i64,
+    columns: BTreeMap<String, RecordedColumn>,
+    /// Whether `pgoutbox.relay` can hold a history, and the connected role may read it.
+    has_state: bool,
+}
+
+/// What the relay has observed of a schedule table. It is stored, and read by `layout.sql`, so the field names must not change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct ScheduleHistory {
+    /// The server's identifier and the table's OID. A restore changes them, and renumbers the columns.
+    identity: String,
+    /// The table's `relfilenode`, which a rewrite changes.
+    file: i64,
+    /// The existing columns, under their current and former names.
+    columns: BTreeMap<String, RecordedColumn>,
+    /// The server's time when the relay noticed that each name had lost its column, in microseconds since 1970.
+    losses: BTreeMap<String, i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+struct RecordedColumn {
+    number: i16,
+    /// The value that `ADD COLUMN` has given to the older rows. PostgreSQL forgets it when the table is rewritten.
+    initial_default: Option<String>,
+    /// Whether that value is unknown, because the column has appeared together with a rewrite, as a volatile default causes.
+    is_unsure: bool,
+}
+
+impl ScheduleHistory {
+    /// Returns the history after an observation.
+    fn observe(&self, current: &Observation) -> Self {
+        let is_same_table = self.identity == current.identity;
+        let mut next = Self {
+            identity: current.identity.clone(),
+            file: current.file,
+            columns: BTreeMap::new(),
+            losses: self.losses.clone(),
+        };
+        for (name, column) in &current.columns {
+            let mut recorded = column.clone();
+            recorded.is_unsure =
+                is_same_table && self.file != current.file && column.initial_default.is_none();
+            for (old_name, old) in &self.columns {
+                let is_same_column =
+                    if is_same_table { old.number == column.number } else { old_name == name };
+                if !is_same_column {
+                    continue;
+                }
+                recorded = RecordedColumn { number: column.number, ..old.clone() };
+                if old_name != name
+                    && let Some(noticed) = self.losses.get(old_name)
+                {
+                    // The loss follows a rename.
+                    let latest = next.losses.entry(name.clone()).or_default();
+                    *latest = (*latest).max(*noticed);
+                }
+            }
+            next.columns.insert(name.clone(), recorded);
+        }
+
+        for (name, old) in self.columns.iter().filter(|_| is_same_table) {
+            let survivor = current.columns.iter().find(|(_, it)| it.number == old.number);
+            let is_kept = match (survivor, current.columns.get(name)) {
+                (None, _) => false,
+                (Some(_), None) => {
+                    next.columns.insert(name.clone(), old.clone());
+                    true
+                }
+                // The column is unchanged, or has swapped names with another.
+                (Some((new_name, _)), Some(owner)) => {
+                    self.columns.get(new_name).is_some_and(|it| it.number == owner.number)
+                }
+            };
+            if !is_kept {
+                next.losses.insert(name.clone(), current.now_micros);
+            }
+        }
+        next
+    }
+
+    /// Returns the history as an SQL string literal.
+    pub(super) fn sql(&self) -> String {
+        literal(&serde_json::to_string(self).unwrap_or_default())
+    }
+
+    pub(super) fn has_losses(&self) -> bool {
+        !self.losses.is_empty()
+    }
+}
+
+impl ScheduleTable {
+    /// Compares the table's columns with their history, and stores any change.
+    pub async fn record_columns(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+    ) -> Result<(), Failure> {
+        let Some(write) = self.observe_columns(session, source).await? else { return Ok(()) };
+        session.batch(&format!("recording the columns of `{}`", self.name), &write).await
+    }
+
+    /// Updates the history in memory. If the stored one is outdated, returns the statement that replaces it.
+    pub(super) async fn observe_columns(
+        &mut self,
+        session: &SqlSession,
+        source: &PostgresConfig,
+    ) -> Result<Option<String>, Failure> {
+        if self.history_row.is_none()
+            && let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref())
+            && self.read_columns(session).await?.is_some_and(|it| it.has_state)
+        {
+            let set = source.sharding.set_name.as_ref().unwrap_or(slot);
+            self.history_row = Some(literal(&format!("{set}/{}/schedule/state", self.name.table)));
+        }
+
+        // The history is read first, so that it is never newer than the observation.
+        let mut stored = None;
+        if let Some(row) = &self.history_row {
+            let context = "reading a schedule's columns in `pgoutbox.relay`";
+            let sql = format!("SELECT polled FROM pgoutbox.relay WHERE slot = {row}");
+            let rows = session.query_text_rows(context, Limits::INHERITED, &sql).await?;
+            stored = rows.first().and_then(|it| it.get(0)).map(str::to_owned);
+            self.history = serde_json::from_str(stored.as_deref().unwrap_or("{}"))
+                .map_err(|error| Failure::definite(context).cause(error))?;
+        }
+        let Some(current) = self.read_columns(session).await? else { return Ok(None) };
+        self.observed_columns =
+            current.columns.iter().map(|(name, it)| format!("{} {name}", it.number)).collect();
+        let next = self.history.observe(&current);
+        if next == self.history {
+            return Ok(None);
+        }
+        self.history = next;
+
+        // A concurrent change wins, and the next observation starts from it.
+        let Some(row) = &self.history_row else { return Ok(None) };
+        Ok(Some(format!(
+            "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home, polled) VALUES ({row}, '', 0, '0/0', NULL, {})
+             ON CONFLICT (slot) DO UPDATE SET polled = excluded.polled, updated_at = now() WHERE coalesce(relay.polled, '') = {}",
+            self.history.sql(),
+            literal(stored.as_deref().unwrap_or_default()),
+        )))
+    }
+
+    async fn read_columns(&self, session: &SqlSession) -> Result<Option<Observation>, Failure> {
+        let mut rows: Vec<Observation> =
+            session.fetch(&self.error_context(), Limits::INHERITED, &self.sql(OBSERVE)).await?;
+        Ok(rows.pop())
+    }
+
+    /// Returns the recorded names of the outbox's column `name`.
+    fn recorded_names<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
+        let mut names = vec![name];
+        let renamed = self.renamed_columns().into_iter();
+        names.extend(renamed.filter(|(_, current)| *current == name).map(|(former, _)| former));
+        let columns = &self.history.columns;
+        let numbers: Vec<i16> =
+            names.iter().filter_map(|it| Some(columns.get(*it)?.number)).collect();
+        let aliases = columns.iter().filter(|(_, column)| numbers.contains(&column.number));
+        names.extend(aliases.map(|(alias, _)| alias.as_str()));
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// Whether the outbox's column `name` has lost values here, and a filled-in row cannot be told from the others.
+    pub(super) fn is_unsure(&self, name: &str) -> bool {
+        let ScheduleHistory { columns, losses, .. } = &self.history;
+        let names = self.recorded_names(name);
+        names.iter().any(|it| losses.contains_key(*it))
+            && names.iter().filter_map(|it| columns.get(*it)).any(|column| column.is_unsure)
+    }
+
+    /// Says how to make the relay forget the losses of these outbox columns. The statement also removes their numbers, so that it
+    /// works before a loss is stored.
+    pub(super) fn acceptance_advice(&self, names: &[&str]) -> String {
+        let Some(row) = &self.history_row else { return "restart the relay".to_owned() };
+        let paths: Vec<String> = names
+            .iter()
+            .flat_map(|name| self.recorded_names(name))
+            .flat_map(|name| [text_array(["columns", name]), text_array(["losses", name])])
+            .collect();
+        let paths = paths.join(" #- ");
+        format!(
+            "run `UPDATE pgoutbox.relay SET polled = polled::jsonb #- {paths} WHERE slot = {row}`"
+        )
+    }
+}
