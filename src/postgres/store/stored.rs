@@ -186,8 +186,10 @@ impl StoredState {
             }
             // `filter` is the SQL condition for the rows that are this relay's events. `name` is the table name under which its events
             // are parked, so the stored one is kept even if the table has been renamed since.
-            let filter =
-                entry.filter.clone().or_else(|| before_downgrade.entry(*oid)?.filter.clone());
+            let with_filter =
+                before_downgrade.entry(*oid).filter(|_| entry.filter.is_none()).unwrap_or(entry);
+            let filter = with_filter.filter.clone();
+            let filter_columns = with_filter.filter_columns.clone();
             let name = before_downgrade.entry(*oid).unwrap_or(entry).name.clone();
 
             // A table that was configured but had no entry yet still needed its first backfill, which the earlier release did not run.
@@ -206,7 +208,10 @@ impl StoredState {
             } else {
                 entry.progress.max(&before_downgrade.progress(*oid))
             };
-            tables.insert(*oid, TableEntry { filter, name, progress, ..entry.clone() });
+            tables.insert(
+                *oid,
+                TableEntry { filter, filter_columns, name, progress, ..entry.clone() },
+            );
         }
 
         // The earlier release stored no receipts.

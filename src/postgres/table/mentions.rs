@@ -20,6 +20,19 @@ impl Table {
         mentioned.map(|column| (column.name.clone(), column.number)).collect()
     }
 
+    /// Returns the columns of the table's current row filter, if it has one.
+    pub fn filter_columns(&self) -> Option<BTreeMap<String, i16>> {
+        self.filter.as_ref().map(|filter| self.columns_mentioned_in(filter))
+    }
+
+    /// Returns an SQL condition that holds if any column that `sql` mentions has lost its name since the table was described.
+    pub fn has_lost_names_sql(&self, sql: &str) -> String {
+        let columns = self.columns_mentioned_in(sql);
+        let tests: Vec<_> =
+            columns.iter().map(|(name, number)| self.has_lost_name_sql(*number, name)).collect();
+        if tests.is_empty() { "false".to_owned() } else { format!("({})", tests.join(" OR ")) }
+    }
+
     /// Returns an SQL condition that holds if the column `number` is not called `name` when the statement runs.
     pub fn has_lost_name_sql(&self, number: i16, name: &str) -> String {
         format!(

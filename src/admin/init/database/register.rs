@@ -161,6 +161,7 @@ impl Init<'_> {
             let has_shard_key = entry.key.is_some();
             if is_unfiltered && !has_shard_key && entry.filter.is_some() {
                 entry.filter = None;
+                entry.filter_columns = None;
                 self.report("removed", &format!("the stored row filter of table {}", entry.name))?;
             }
         }

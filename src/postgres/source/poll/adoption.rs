@@ -52,7 +52,7 @@ impl Poller {
         let is_processed = format!(
             "{} AND {} AND NOT {}",
             stored.processed_sql(table),
-            state.row_filter_sql(table),
+            state.certain_events_sql(table),
             stored.reset_rows_sql(table).as_deref().unwrap_or("false")
         );
         self.mark_all(session, table, &status_column, &is_processed).await?;
@@ -111,7 +111,7 @@ impl Poller {
         let excluded = format!(
             "{} AND {} AND {} IS NOT TRUE",
             table.has_same_oid_sql(),
-            state.row_filter_sql(table),
+            state.certain_events_sql(table),
             state.selected_sql(table)
         );
         self.mark_all(session, table, status_column, &excluded).await

@@ -199,7 +199,7 @@ impl RowMarker {
         let is_due = format!(
             "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
             state.processed_sql(table),
-            state.row_filter_sql(table),
+            state.certain_events_sql(table),
             state.reset_rows_sql(table).as_deref().unwrap_or("false"),
             escape_identifier(&table.id_column),
             parked_ids_sql(table, slot)

@@ -227,8 +227,10 @@ impl State {
             let is_filter_known = table.fingerprint.is_some() || table.filter.is_some();
             if is_key_compatible && is_filter_known {
                 entry.filter.clone_from(&table.filter);
+                entry.filter_columns = table.filter_columns();
                 entry.key = key.cloned();
             }
+            entry.bind_replacements(table);
         });
         // This removes a receipt horizon that a change of the columns or the filter has invalidated.
         if self.receipt_horizon(table.oid, table).is_none() {
@@ -316,6 +318,8 @@ impl State {
             // Forget the partitions' progress, and the record of the latest backfill.
             entry.partitions.clear();
             entry.closed_gap = None;
+            // A restore renumbers the columns, so only their history can identify those of the filter.
+            entry.filter_columns = None;
             let key = entry.key.as_ref().map(|key| key.for_logical_copy(table));
             let leftovers = entry.leftovers.iter().map(Leftovers::for_logical_copy).collect();
             (table.oid, TableEntry { progress: Progress::default(), pin, key, leftovers, ..entry })

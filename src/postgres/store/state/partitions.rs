@@ -54,6 +54,7 @@ impl State {
             name: table.name.clone(),
             progress: own_progress.unwrap_or_else(|| self.progress(parent_oid)),
             pin: Some(Pin::new(Repair::Backfill, "it was detached from another table")),
+            filter_columns: table.filter_columns(),
             key: table.valid_shard_key().cloned(),
             partitions: Partitions::new(),
             detached_from: Some((parent_oid, parent.name.clone())),

@@ -47,8 +47,30 @@ impl State {
 
     /// Returns the condition for the rows that are events of this relay.
     pub fn row_filter_sql(&self, table: &Table) -> Condition {
-        let filter = self.entry(table.oid).map_or(&table.filter, |entry| &entry.filter);
-        filter.as_ref().map_or_else(Condition::always, Condition::from_sql)
+        self.current_filter(table).map_or_else(Condition::always, Condition::from_sql)
+    }
+
+    /// Returns the row filter in terms of the table's current column names.
+    fn current_filter(&self, table: &Table) -> Option<String> {
+        let Some(entry) = self.entry(table.oid) else { return table.filter.clone() };
+        // A shard key tracks its own column, and PostgreSQL tracks those of a filter that is still published.
+        if entry.key.is_some() || entry.filter == table.filter {
+            return entry.filter.clone();
+        }
+        Some(entry.filter_selection()?.current_sql(table))
+    }
+
+    /// Like [`State::row_filter_sql`], but true for every row if a migration has reassigned its names since `table` was described.
+    fn possible_events_sql(&self, table: &Table) -> Condition {
+        let Some(filter) = self.current_filter(table) else { return Condition::always() };
+        Condition::from_sql(format!("({filter}) OR {}", table.has_lost_names_sql(&filter)))
+    }
+
+    /// Like [`State::row_filter_sql`], but false for every row if a migration has reassigned its names since `table` was described.
+    /// This keeps the relay from marking the rows of another.
+    pub fn certain_events_sql(&self, table: &Table) -> Condition {
+        let Some(filter) = self.current_filter(table) else { return Condition::always() };
+        Condition::from_sql(format!("({filter}) AND NOT {}", table.has_lost_names_sql(&filter)))
     }
 
     /// Returns the condition for the rows that the relay no longer needs. It is never NULL. It is false for every row if the table's
@@ -59,7 +81,7 @@ impl State {
                 format!(
                     "({} OR {} IS NOT TRUE)",
                     status_column.is_marked_sql(),
-                    self.row_filter_sql(table)
+                    self.possible_events_sql(table)
                 )
             }
             None => format!("NOT {}", self.beyond_progress_sql(table)),
@@ -92,12 +114,18 @@ impl State {
 
     /// Returns the condition for the events that no selection has excluded.
     pub fn selected_sql(&self, table: &Table) -> Condition {
-        self.combine_selections(table, Selection::guarded_sql)
+        // Polling by a status column finds a missed row later, and its partial index requires the plain filter.
+        let events = match self.polled_status_column(table) {
+            Some(_) => self.row_filter_sql(table),
+            None => self.possible_events_sql(table),
+        };
+        self.combine_selections(table, &events, Selection::guarded_sql)
     }
 
     fn combine_selections(
         &self,
         table: &Table,
+        events: &Condition,
         to_sql: fn(&Selection, &Table) -> String,
     ) -> Condition {
         // A selection applies only to the rows that the progress `scope` covers, so all later rows pass. The newline ends any `--`
@@ -113,7 +141,7 @@ impl State {
         };
         let selections = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.selections);
         let terms: String = selections.map(term).collect();
-        Condition::from_sql(format!("{}{terms}", self.row_filter_sql(table)))
+        Condition::from_sql(format!("{events}{terms}"))
     }
 
     /// Returns the condition for the selected events that are not processed.
@@ -124,7 +152,9 @@ impl State {
     /// Like [`State::unprocessed_sql`], for use within a new [`Selection`]. It omits the test that the columns still have their
     /// current names, which would select every row after a later rename.
     pub fn storable_unprocessed_sql(&self, table: &Table) -> Condition {
-        self.unprocessed_among_sql(table, &self.combine_selections(table, Selection::current_sql))
+        let selected =
+            self.combine_selections(table, &self.row_filter_sql(table), Selection::current_sql);
+        self.unprocessed_among_sql(table, &selected)
     }
 
     fn unprocessed_among_sql(&self, table: &Table, selected: &Condition) -> Condition {
@@ -211,17 +241,29 @@ impl State {
             .iter()
             .flat_map(|pin| &pin.selections)
             .filter(|selection| selection.condition != "true");
-        let selection_fixes = selections.map(|selection| {
+        let selection_fixes = selections.clone().map(|selection| {
             format!(
-                "restore the columns of `{}` and their names until the backfill ends; to use another column of the same name, \
-                 fill it, add `former_columns: {{NAME: NAME}}` to the table's settings, and reload the relay",
+                "restore the columns of `{}` and their names until the backfill ends",
                 selection.condition
             )
         });
         let filter_fix = entry.filter.iter().map(|filter| {
             format!("restore the columns of the stored row filter `{filter}`, or remove it with `{INIT} --prune`")
         });
-        let fix = selection_fixes.chain(filter_fix).collect::<Vec<_>>().join("; ");
+
+        let message = failure.to_string();
+        let filter = entry.filter_selection();
+        let unconfirmed = selections.chain(&filter).find_map(|it| it.unconfirmed_name(&message));
+        let confirmation = unconfirmed.map(|name| {
+            // A JSON string is valid YAML for any name.
+            let quoted = serde_json::Value::from(name.as_str());
+            format!(
+                "more than one column has been called `{name}`, so once the present one has the right values, \
+                 add `former_columns: {{{quoted}: {quoted}}}` to the table's settings, and reload the relay"
+            )
+        });
+        let fix =
+            selection_fixes.chain(filter_fix).chain(confirmation).collect::<Vec<_>>().join("; ");
         if fix.is_empty() { failure } else { failure.fix(fix) }
     }
 

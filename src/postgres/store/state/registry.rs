@@ -98,6 +98,9 @@ pub struct TableEntry {
     /// The SQL condition for the rows that are this relay's events. It still applies after the publication is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
+    /// The `attnum` of each column that `filter` names. It is `None` if an earlier release or another database stored the filter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub filter_columns: Option<BTreeMap<String, i16>>,
     /// If `filter` is a shard's predicate, the column and hash function that it uses. The recorded key is kept even if the table
     /// or the configuration now assigns rows to shards differently, so that such a change can be detected.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -262,6 +265,7 @@ impl TableEntry {
             detached_from: None,
             is_superseded: false,
             filter,
+            filter_columns: table.filter_columns(),
             key: table.valid_shard_key().cloned(),
             mark: None,
             unmarked: Vec::new(),

@@ -1,4 +1,4 @@
-//! Keeps a stored SQL condition, such as that of `init --existing-where`, on the columns for which it was written.
+//! Keeps a stored SQL condition, such as a row filter or that of `init --existing-where`, on the columns for which it was written.
 //!
 //! A [`Selection`] stores the number (`attnum`) of each column that it names. An operator's SQL cannot be rewritten without parsing it,
 //! so after a rename it is wrapped in a subquery that supplies the original names. If the meaning is in doubt, the condition fails,
@@ -8,11 +8,34 @@ use std::collections::BTreeMap;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::Selection;
+use super::{Selection, TableEntry};
 use crate::postgres::table::{Progress, Table, mentions};
 
 /// A number that no column has. It stands for a column that is gone or cannot be identified.
 const UNKNOWN_COLUMN: i16 = 0;
+/// How much of a name fits into a placeholder. PostgreSQL truncates identifiers to 63 bytes.
+const MAX_PLACEHOLDER_NAME_BYTES: usize = 44;
+/// The note in the placeholder for a column whose replacement the operator can confirm.
+const NOTE_REPLACED: &str = "the original";
+
+impl TableEntry {
+    /// Returns the stored row filter with its column numbers.
+    pub(super) fn filter_selection(&self) -> Option<Selection> {
+        let condition = self.filter.clone()?;
+        Some(Selection { condition, columns: self.filter_columns.clone(), scope: None })
+    }
+
+    /// Binds the stored conditions to the accepted replacements of their columns, so that they follow those through later renames.
+    pub(super) fn bind_replacements(&mut self, table: &Table) {
+        if let Some(mut filter) = self.filter_selection() {
+            filter.bind_replacements(table);
+            self.filter_columns = filter.columns;
+        }
+        for selection in self.pin.iter_mut().flat_map(|pin| &mut pin.selections) {
+            selection.bind_replacements(table);
+        }
+    }
+}
 
 impl Selection {
     /// Creates a selection whose `condition` uses the current column names of `table`.
@@ -30,16 +53,37 @@ impl Selection {
         self.columns = Some(columns);
     }
 
+    fn bind_replacements(&mut self, table: &Table) {
+        let original = self.original_columns(table);
+        let mut columns = original.clone();
+        for (name, number) in &mut columns {
+            if table.column_name(*number).is_none() && self.accepts_replacement(table, name) {
+                *number = table.column_number(name).unwrap_or(*number);
+            }
+        }
+        if columns != original {
+            self.columns = Some(columns);
+        }
+    }
+
+    /// Returns the name whose column the operator must confirm, if that is why the server has reported the error `message`.
+    pub(super) fn unconfirmed_name(&self, message: &str) -> Option<String> {
+        let names: Vec<String> = if let Some(columns) = &self.columns {
+            columns.keys().cloned().collect()
+        } else {
+            let quoted = self.condition.split('"').skip(1).step_by(2).map(str::to_owned);
+            let words = self.condition.split(|c: char| !c.is_alphanumeric() && c != '_');
+            quoted.chain(words.map(str::to_ascii_lowercase)).collect()
+        };
+        names.into_iter().find(|name| mentions(message, &placeholder(name, NOTE_REPLACED)))
+    }
+
     /// Returns the condition to execute. It excludes no row if a migration has reassigned its names since `table` was described.
     /// That sends no unwanted row, because reading a page with an outdated description fails.
     pub(super) fn guarded_sql(&self, table: &Table) -> String {
         let condition = self.current_sql(table);
         // The newline ends any `--` comment in the condition.
-        let mut alternatives = vec![format!("({condition}\n)")];
-        for (name, number) in table.columns_mentioned_in(&condition) {
-            alternatives.push(table.has_lost_name_sql(number, &name));
-        }
-        alternatives.join(" OR ")
+        format!("({condition}\n) OR {}", table.has_lost_names_sql(&condition))
     }
 
     /// Returns the condition in terms of the table's current column names.
@@ -62,7 +106,9 @@ impl Selection {
             };
             if is_in_doubt && table.has_column(&name) {
                 // The server would silently read the other column. This makes it report an undefined one, as if the name were free.
-                return escape_identifier(&format!("{name} (the original)"));
+                let note =
+                    if table.column_name(number).is_some() { "renamed" } else { NOTE_REPLACED };
+                return escape_identifier(&placeholder(&name, note));
             }
         }
         if aliases.is_empty() || has_own_subquery {
@@ -102,6 +148,15 @@ impl Selection {
         }
         columns
     }
+}
+
+/// Returns the name of a column that does not exist, by which the server's error tells what has happened to `name`.
+fn placeholder(name: &str, note: &str) -> String {
+    let mut name = name.to_owned();
+    while name.len() > MAX_PLACEHOLDER_NAME_BYTES {
+        name.pop();
+    }
+    format!("{name} ({note})")
 }
 
 /// Whether the condition may have a subquery on the table, or on one of its partitions or children, whose names are not known here.

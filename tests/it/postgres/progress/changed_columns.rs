@@ -14,6 +14,10 @@ scenarios!(
     a_qualified_name_never_means_another_column,
     a_subquery_on_the_outbox_does_not_change_its_meaning,
     a_column_hold_that_stops_the_stream_names_its_fix,
+    a_stored_row_filter_follows_a_swap,
+    a_stored_row_filter_waits_for_a_replaced_column,
+    a_condition_without_numbers_follows_a_rename,
+    a_condition_without_numbers_waits_at_a_reused_name,
 );
 
 async fn a_backfill_condition_follows_renames(fixture: Fixture) -> ScenarioResult {
@@ -100,4 +104,70 @@ async fn a_column_hold_that_stops_the_stream_names_its_fix(mut fixture: Fixture)
     fixture.set_source_option("tables", json!([table]));
     relay.reload(&fixture.settings);
     expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+/// Leaves a polling relay with the stored filter `wanted` and no publication. Event 1 is `unwanted`, and event 2 is `wanted`.
+async fn store_row_filter(fixture: &mut Fixture) {
+    fixture.run_sql("ALTER TABLE outbox ADD wanted boolean, ADD unwanted boolean").await;
+    fixture.run_sql("ALTER PUBLICATION $name SET TABLE outbox WHERE (wanted)").await;
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    fixture.run_sql("DROP PUBLICATION $name").await;
+    fixture.insert_event(1).await;
+    fixture.insert_event(2).await;
+    fixture.run_sql("UPDATE outbox SET unwanted = (seq = 1), wanted = (seq = 2)").await;
+}
+
+/// Replaces `wanted` with an empty column, and expects event 2 once that is filled and confirmed as the printed fix says.
+async fn replace_and_confirm_column(fixture: &mut Fixture) -> ScenarioResult {
+    fixture.run_sql("ALTER TABLE outbox DROP wanted; ALTER TABLE outbox ADD wanted boolean").await;
+    let mut relay = Relay::start(&fixture.settings);
+    let printed_setting = |status: &Value| {
+        let texts = [&status["fix"], &status["reason"], &status["monitor"]["gaps"][0]["fix"]];
+        let mut spans = texts.into_iter().filter_map(Value::as_str).flat_map(|it| it.split('`'));
+        spans.find(|span| span.starts_with("former_columns: ")).map(str::to_owned)
+    };
+    let status = relay.wait_status("the fix", |status| printed_setting(status).is_some()).await;
+
+    fixture.run_sql("UPDATE outbox SET wanted = (seq = 2)").await;
+    let mut table: Value = serde_saphyr::from_str(&printed_setting(&status).unwrap()).unwrap();
+    table["table"] = json!("public.outbox");
+    fixture.set_source_option("tables", json!([table]));
+    relay.reload(&fixture.settings);
+    expect_first_deliveries(&relay, &[2]).await
+}
+
+async fn a_stored_row_filter_follows_a_swap(mut fixture: Fixture) -> ScenarioResult {
+    store_row_filter(&mut fixture).await;
+    fixture.run_sql(SWAP_NAMES).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+async fn a_stored_row_filter_waits_for_a_replaced_column(mut fixture: Fixture) -> ScenarioResult {
+    store_row_filter(&mut fixture).await;
+    replace_and_confirm_column(&mut fixture).await
+}
+
+/// Requests a backfill of the `wanted` rows as earlier releases stored it, without column numbers.
+async fn request_without_numbers(fixture: &Fixture) {
+    request_wanted_rows(fixture, "wanted").await;
+    let path =
+        "ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'selections', '0', 'columns']";
+    let update = format!(
+        "UPDATE pgoutbox.relay SET resend = resend #- {path} WHERE resend #> {path} IS NOT NULL RETURNING slot"
+    );
+    assert_eq!(fixture.sql.rows(&update).await.len(), 1);
+}
+
+async fn a_condition_without_numbers_follows_a_rename(fixture: Fixture) -> ScenarioResult {
+    request_without_numbers(&fixture).await;
+    fixture.run_sql("ALTER TABLE outbox RENAME wanted TO chosen").await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+async fn a_condition_without_numbers_waits_at_a_reused_name(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    request_without_numbers(&fixture).await;
+    replace_and_confirm_column(&mut fixture).await
 }
