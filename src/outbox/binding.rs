@@ -27,7 +27,7 @@ pub struct ReplacedKey {
     pub defaults: Vec<String>,
     /// The hold for a row that fills only the old column. With `None`, such a row takes its key from there.
     pub hold_if_unfilled: Option<ColumnHold>,
-    /// The hold for a row with two different values, if the new one may come from a computed default.
+    /// The hold for a row with two different values, if the two columns must agree.
     pub hold_if_different: Option<ColumnHold>,
 }
 

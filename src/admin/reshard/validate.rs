@@ -77,6 +77,9 @@ impl ReshardPlan<'_> {
             if let Some(Err(failure)) = &table.shard_key {
                 return Err(failure.clone());
             }
+            if let Some(key) = table.valid_shard_key() {
+                table.resolver.check_shard_column(&key.column)?;
+            }
             // Without a shard key, the new relay is unsharded. A filter in its publication would omit rows that the shards deliver.
             if table.shard_key.is_none()
                 && let Some(filter) = &table.filter

@@ -70,6 +70,10 @@ pub struct ColumnHistory {
     /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     initial_defaults: BTreeMap<i16, String>,
+    /// The latest definition of each added or replacement column. A replacement that an earlier release accepted has none, and
+    /// needs no proof of its keys, so that an upgrade holds no events.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    definitions: BTreeMap<i16, ObservedDefinition>,
     /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -83,6 +87,14 @@ struct ObservedDrop {
     next_xid: u64,
     /// The highest column number that was known until then. A column with a higher one is proposed as the replacement.
     last_number: i16,
+}
+
+/// When the relay first found a column defined as it is now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+struct ObservedDefinition {
+    altered_by_xid: u32,
+    /// The server's next transaction ID. Every row that was written under another definition is older.
+    next_xid: u64,
 }
 
 /// A table's columns as the catalog has them now.
@@ -218,7 +230,28 @@ impl ColumnHistory {
                 next.replaced_at_micros.insert(*number, current.now_micros);
             }
         }
+        next.record_definitions(self, current);
         next
+    }
+
+    fn record_definitions(&mut self, previous: &Self, current: &CurrentColumns) {
+        for (&number, &altered_by_xid) in &current.altered_by_xid {
+            let is_new = match self.definitions.get(&number) {
+                Some(known) => known.altered_by_xid != altered_by_xid,
+                None if previous.replaced_at.contains_key(&number)
+                    || previous.displaced.contains_key(&number) =>
+                {
+                    false
+                }
+                None => self.was_added(number) || self.replaced_at.contains_key(&number),
+            };
+            if is_new {
+                self.definitions.insert(
+                    number,
+                    ObservedDefinition { altered_by_xid, next_xid: current.next_xid },
+                );
+            }
+        }
     }
 
     /// Returns the successor that `former_columns` declares for `name`, if the column of `name` has taken another column's configured
@@ -434,6 +467,12 @@ impl ColumnHistory {
                 .initial_defaults
                 .iter()
                 .map(|(old, default)| (renumber(old), default.clone()))
+                .collect(),
+            // No transaction has the ID 0, so the next observation renews these.
+            definitions: self
+                .definitions
+                .keys()
+                .map(|old| (renumber(old), ObservedDefinition::default()))
                 .collect(),
             former_columns: self.former_columns.clone(),
         }

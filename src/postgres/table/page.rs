@@ -60,6 +60,8 @@ pub struct PageQuery {
     pub statement_limits: Limits,
     /// Whether the rows will be sent. The read then fails if a migration has dropped a value that one of them needs.
     pub is_for_delivery: bool,
+    /// Whether an operator has asked to send the rows again, with the keys that they have now.
+    pub is_resend: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +115,7 @@ impl PageQuery {
             extra: "NULL".to_owned(),
             statement_limits: Limits::PAGE,
             is_for_delivery: true,
+            is_resend: false,
         }
     }
 
@@ -125,7 +128,7 @@ impl PageQuery {
         server_run: Option<&ServerRun>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, statement_limits, is_for_delivery } = self;
+        let Self { rows, extra, statement_limits, is_for_delivery, is_resend } = self;
         let doing = format!("polling `{}`", table.name);
         // Each entry is a column's `attnum`, name and declared type, in the form that the query below builds from the catalog.
         let expected_columns: Vec<_> = table
@@ -194,7 +197,8 @@ impl PageQuery {
             });
             table
                 .resolver
-                .check_for_lost_values(rows)
+                .check_for_lost_values(rows.clone())
+                .and_then(|()| table.resolver.check_for_changed_keys(rows, is_resend))
                 .map_err(|failure| failure.code(MISSING_COLUMN_CODE))?;
         }
         Ok(page)

@@ -207,7 +207,7 @@ impl SortedRows<'_> {
             self.limits.rows
         );
         let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
-        PageQuery { rows, extra: self.extra.clone(), statement_limits, is_for_delivery: true }
+        PageQuery { extra: self.extra.clone(), statement_limits, ..PageQuery::new(rows) }
     }
 
     async fn read(&self, query: PageQuery) -> Result<RowPage, Failure> {

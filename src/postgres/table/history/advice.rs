@@ -30,7 +30,7 @@ pub(super) fn hold(
     config: &TableConfig,
     problems: &[(&UsedName, ColumnProblem<'_>)],
 ) -> Option<ColumnHold> {
-    let (UsedName { name, purpose, .. }, problem) = problems.first()?;
+    let (UsedName { name, purpose, is_in_key, .. }, problem) = problems.first()?;
     let table = TableName::from(config);
     let mut proposal = config.former_columns.clone();
     let mut assumptions = String::new();
@@ -63,6 +63,11 @@ pub(super) fn hold(
         ),
     };
     let fix = match problem {
+        ColumnProblem::Dropped { successor: Some(new) } if *is_in_key => {
+            format!(
+                "if `{new}` replaces `{name}`, make sure that the table's rows have their keys there, then {apply}{or_null}"
+            )
+        }
         ColumnProblem::Dropped { successor: Some(new) } => {
             format!("if `{new}` replaces `{name}`, {apply}{or_null}")
         }
@@ -144,9 +149,6 @@ pub(super) fn lost_values(config: &TableConfig, affected: &[Replacement<'_>]) ->
     }
     let table = TableName::from(config);
     let (placeholder, warning) = match first.defaults.first() {
-        _ if first.has_computed_default || first.may_be_filled_by_rewrite => {
-            ("NULL or what may be a default".to_owned(), CHANGED_KEY_WARNING)
-        }
         Some(default) => (format!("NULL or the default `{default}`"), CHANGED_KEY_WARNING),
         None => ("NULL".to_owned(), NULL_KEY_WARNING),
     };
@@ -158,6 +160,38 @@ pub(super) fn lost_values(config: &TableConfig, affected: &[Replacement<'_>]) ->
         "fill in `{name}` in those rows; or to send them with {placeholder}, {apply}{warning}"
     );
     Some(Failure::fixable(message).fix(fix))
+}
+
+/// Describes rows whose values in the key columns `names` may not be their original keys. Returns `None` if there are no such columns.
+pub(super) fn unproven_keys(config: &TableConfig, names: &[&str]) -> Option<Failure> {
+    let name = names.first()?;
+    let table = TableName::from(config);
+    let apply = accept_rows(config, names);
+    let message = format!(
+        "rows of table `{table}` may have had another key before `{name}` replaced an earlier column"
+    );
+    Some(Failure::fixable(message).fix(format!(
+        "fill in `{name}` wherever it lacks the row's key, then {apply}{CHANGED_KEY_WARNING}"
+    )))
+}
+
+/// Describes a shard column whose predecessor `old` still exists.
+pub(super) fn unfinished_shard_column(config: &TableConfig, new: &str, old: &str) -> Failure {
+    let table = TableName::from(config);
+    let apply = accept_rows(config, &[new]);
+    let message = format!(
+        "column `{new}` cannot select the shard while rows of table `{table}` may have their key only in `{old}`"
+    );
+    Failure::fixable(message).fix(format!("once the application always fills `{new}`, {apply}"))
+}
+
+/// Returns the instruction that makes the relay use the columns `names` as they are.
+fn accept_rows(config: &TableConfig, names: &[&str]) -> String {
+    let mut proposal = config.former_columns.clone();
+    for name in names {
+        propose(&mut proposal, name, ColumnProblem::NotInRow { predecessor: None });
+    }
+    apply_setting(config, &proposal)
 }
 
 /// Describes a streamed row that fills only the `old` key column. `proposal` declares the predecessor of each new key column.
@@ -182,16 +216,12 @@ pub(super) fn unfilled_key(
     }
 }
 
-/// Describes a streamed row whose key in `new` differs from that in `old`, and may come from a computed default.
+/// Describes a streamed row whose key in `new` differs from that in `old`.
 pub(super) fn different_key(config: &TableConfig, new: &str, old: &str) -> ColumnHold {
     let table = TableName::from(config);
-    let mut proposal = config.former_columns.clone();
-    propose(&mut proposal, new, ColumnProblem::NotInRow { predecessor: None });
-    let apply = apply_setting(config, &proposal);
+    let apply = accept_rows(config, &[new]);
     ColumnHold {
-        message: format!(
-            "a row of table `{table}` has a key in `{new}` that differs from `{old}`, and may be a default"
-        ),
+        message: format!("a row of table `{table}` has a key in `{new}` that differs from `{old}`"),
         fix: format!("to send such rows as they are, {apply}{CHANGED_KEY_WARNING}"),
         may_be_typo: false,
     }

@@ -11,7 +11,7 @@ mod replaced_keys;
 use std::sync::Arc;
 
 use super::advice::{self, ColumnProblem};
-use super::lost_values::{Replacement, TableRow, precedes};
+use super::lost_values::{Replacement, TableRow};
 use super::used::{DETECTED_COLUMNS, Purpose, UsedName, used_names};
 use super::{ColumnHistory, CurrentColumns, numbering};
 use crate::config::{PostgresConfig, TableConfig};
@@ -250,28 +250,24 @@ impl ColumnResolver {
         // The application may still write only the old key column, in which case new rows lack the key too.
         let affects_new_rows = is_in_key && (has_taken_name || displaced_indexes.is_some());
 
-        let noticed_at_xid = replaced_at as u32;
-        let migration_xid = self.current.altered_by_xid.get(&number).copied();
-        let rewrite_xids = self.current.rewrite_xids.as_slice();
-        let has_computed_default = is_in_key && self.current.computed_defaults.contains(&number);
-        // Adding a column with a volatile default rewrites the table. The migration may then have dropped the default.
-        let has_migration_rewritten = migration_xid
-            .is_some_and(|xid| rewrite_xids.contains(&xid) && precedes(xid, noticed_at_xid));
-        let has_suspect_rewrite =
-            has_migration_rewritten || (has_computed_default && !rewrite_xids.is_empty());
-        let defaults = self.known_defaults(number);
+        // It may have done so until that column was dropped.
+        let drops = displaced.iter().filter_map(|old| self.history.dropped.get(old));
+        let trusted_from = if is_in_key {
+            drops.map(|it| it.next_xid).fold(replaced_at, u64::max)
+        } else {
+            replaced_at
+        };
         Some(Replacement {
             name,
             index,
             displaced_indexes,
-            trusted_from_xid: (!affects_new_rows).then_some(noticed_at_xid),
-            noticed_at_xid,
-            has_computed_default,
-            may_be_filled_by_rewrite: is_in_key && has_suspect_rewrite && defaults.is_empty(),
+            trusted_from_xid: (!affects_new_rows).then_some(trusted_from as u32),
+            number,
+            is_in_key,
             // Outside the key, a default is a value that the migration has chosen for the older rows, and reorders nothing.
-            defaults: if is_in_key { defaults } else { Vec::new() },
-            rewrite_xids,
-            migration_xid,
+            defaults: if is_in_key { self.known_defaults(number) } else { Vec::new() },
+            rewrite_xids: &self.current.rewrite_xids,
+            migration_xid: self.current.altered_by_xid.get(&number).copied(),
         })
     }
 

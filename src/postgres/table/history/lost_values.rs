@@ -31,14 +31,10 @@ pub(super) struct Replacement<'a> {
     pub(super) displaced_indexes: Option<Vec<usize>>,
     /// Rows written by this transaction or a later one are not checked for lost values. With `None`, all rows are checked.
     pub(super) trusted_from_xid: Option<u32>,
-    /// The server's next transaction ID when the relay noticed the replacement.
-    pub(super) noticed_at_xid: u32,
+    pub(super) number: i16,
+    pub(super) is_in_key: bool,
     /// The column's known defaults. They are listed only for a key column, where they count as placeholders.
     pub(super) defaults: Vec<&'a str>,
-    /// Whether it is a key column whose default is an expression, so that any value may be a placeholder.
-    pub(super) has_computed_default: bool,
-    /// Whether it is a key column that a rewrite of the table may have filled with a default which the relay does not know.
-    pub(super) may_be_filled_by_rewrite: bool,
     /// The transactions that have rewritten the table. As a row's `xmin`, they say nothing about its age or its values.
     pub(super) rewrite_xids: &'a [u32],
     /// The transaction that added the column or last altered it.
@@ -59,35 +55,28 @@ impl Replacement<'_> {
             rows.clone().any(|row| is_migrated(row) && !self.has_placeholder(row));
 
         rows.any(|row| {
-            if self.is_trusted(row)
-                || !(self.has_placeholder(row) || self.may_have_unknown_default(row))
-            {
+            if self.is_trusted(row) || !self.has_placeholder(row) {
                 return false;
             }
-            match &self.displaced_indexes {
-                Some(indexes) => indexes.iter().any(|index| {
-                    let earlier = row.tuple.value(*index);
-                    earlier != Some(Value::Null) && earlier != row.tuple.value(self.index)
-                }),
-                None => !(has_copied_values && is_migrated(row)),
-            }
+            // The copy may have been partial, so this evidence is not enough for a key.
+            let seems_copied = !self.is_in_key && has_copied_values && is_migrated(row);
+            self.differs_from_old(row).unwrap_or(!seems_copied)
         })
     }
 
-    fn is_trusted(&self, row: TableRow<'_>) -> bool {
+    /// Whether an old column has another value, other than NULL. Returns `None` if it was dropped.
+    pub(super) fn differs_from_old(&self, row: TableRow<'_>) -> Option<bool> {
+        let mut old_values = self.displaced_indexes.as_ref()?.iter().map(|it| row.tuple.value(*it));
+        Some(old_values.any(|old| old != Some(Value::Null) && old != row.tuple.value(self.index)))
+    }
+
+    pub(super) fn is_trusted(&self, row: TableRow<'_>) -> bool {
         self.trusted_from_xid.is_some_and(|first| !self.may_precede(row.xid, first))
     }
 
     /// Whether the values that show the transaction ID `xid` may have been written before the transaction `first`.
-    fn may_precede(&self, xid: u32, first: u32) -> bool {
+    pub(super) fn may_precede(&self, xid: u32, first: u32) -> bool {
         precedes(xid, first) || self.rewrite_xids.contains(&xid)
-    }
-
-    /// Without an old column to compare with, an update after the relay noticed the replacement counts as filling in the value.
-    fn may_have_unknown_default(&self, row: TableRow<'_>) -> bool {
-        let is_untouched = self.may_precede(row.xmin.unwrap_or(row.xid), self.noticed_at_xid);
-        (self.may_be_filled_by_rewrite && is_untouched)
-            || (self.has_computed_default && self.displaced_indexes.is_some())
     }
 
     fn has_placeholder(&self, row: TableRow<'_>) -> bool {
@@ -100,6 +89,6 @@ impl Replacement<'_> {
 }
 
 /// Transaction IDs wrap around, so the sign of their difference says which is older.
-pub(super) fn precedes(xid: u32, other: u32) -> bool {
+fn precedes(xid: u32, other: u32) -> bool {
     xid.wrapping_sub(other).cast_signed() < 0
 }

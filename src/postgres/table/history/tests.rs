@@ -429,6 +429,28 @@ fn a_placeholder_in_a_new_key_column_is_compared_with_the_old_column() {
 }
 
 #[test]
+fn an_old_row_needs_confirmation_once_its_key_column_is_gone() {
+    let mut model = Model::new();
+    model.replace("order_id", "order_id");
+    let tuple = model.tuple(&[("order_id", "perhaps a default")]);
+    let rows = || std::iter::once(TableRow::from((OLD_XID, &tuple)));
+    let failure =
+        model.observe().check_for_changed_keys(rows(), /* is_resend */ false).unwrap_err();
+    model.apply_fix(failure.known_fix().unwrap());
+    assert!(model.observe().check_for_changed_keys(rows(), /* is_resend */ false).is_ok());
+}
+
+#[test]
+fn a_new_key_column_selects_no_shard_beside_the_old_one() {
+    let mut model = Model::new();
+    model.add("job_id", "order_id");
+    model.configured_names[1] = "job_id".to_owned();
+    let failure = model.observe().check_shard_column("job_id").unwrap_err();
+    model.apply_fix(failure.known_fix().unwrap());
+    assert!(model.observe().check_shard_column("job_id").is_ok());
+}
+
+#[test]
 fn null_counts_as_copied_only_if_the_migration_wrote_it_along_with_a_value() {
     let mut model = Model::new();
     model.replace("tenant", "tenant");

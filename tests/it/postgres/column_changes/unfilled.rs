@@ -6,7 +6,7 @@ use crate::support::Server;
 on_postgres!(
     a_streamed_row_with_only_the_old_key_needs_one_reload,
     polling_waits_while_a_key_may_be_a_volatile_default,
-    polling_waits_after_a_partial_copy_and_a_rewrite,
+    polling_waits_after_a_partial_copy_and_a_full_update,
 );
 
 async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
@@ -38,19 +38,25 @@ async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
 async fn polling_waits_while_a_key_may_be_a_volatile_default(server: Server) {
     let migration = "UPDATE $table SET note = order_id;
                      ALTER TABLE $table DROP order_id, ADD job_id text DEFAULT random()::text";
-    assert_waits_until_filled_in(server, migration).await;
+    let mut fixture = fill_in_after_hold(server, migration).await;
+    let setting = "former_columns: {job_id: order_id, order_id: null}";
+    fixture.wait_for_status(setting).await;
+    fixture.paste_table_setting(setting);
+    fixture.reload().await;
+    fixture.assert_settled().await;
 }
 
-async fn polling_waits_after_a_partial_copy_and_a_rewrite(server: Server) {
+async fn polling_waits_after_a_partial_copy_and_a_full_update(server: Server) {
     let migration = "UPDATE $table SET note = order_id;
                      ALTER TABLE $table DROP order_id, ADD job_id text;
                      UPDATE $table SET job_id = note WHERE note = 'live';
-                     ALTER TABLE $table ALTER id TYPE bigint";
-    assert_waits_until_filled_in(server, migration).await;
+                     UPDATE $table SET region = region";
+    let fixture = fill_in_after_hold(server, migration).await;
+    fixture.assert_settled().await;
 }
 
 /// `migration` must replace `order_id` with `job_id`, and save the old keys in `note`.
-async fn assert_waits_until_filled_in(server: Server, migration: &str) {
+async fn fill_in_after_hold(server: Server, migration: &str) -> Fixture {
     let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
     fixture.start_without_parked_events().await;
     fixture.begin_deployment().await;
@@ -64,5 +70,5 @@ async fn assert_waits_until_filled_in(server: Server, migration: &str) {
         .wait_until_true("SELECT bool_or(relay::text LIKE '%job_id%') FROM pgoutbox.relay")
         .await;
     fixture.migrate("UPDATE $table SET job_id = coalesce(note, job_id)").await;
-    fixture.assert_settled().await;
+    fixture
 }

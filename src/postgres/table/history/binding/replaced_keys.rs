@@ -1,20 +1,68 @@
-//! Pairs the key columns of a streamed or parked row with the ones that they replace. Only a row's values show whether the
-//! application has filled the new column, so the router compares each pair.
+//! Requires proof that replacing a key column has left a row's key unchanged. A table read checks its rows here. For a streamed or
+//! parked row, this module pairs the new key columns with the old ones, and the router compares their values.
 
 use super::{ColumnResolver, NumberedRow};
 use crate::outbox::ReplacedKey;
-use crate::postgres::table::history::advice;
+use crate::postgres::table::history::{TableRow, advice};
+use crate::primitives::failure::Failure;
 
 /// A column of the row from which the key may have come before.
 #[derive(Clone, Copy)]
 struct OldColumn<'a> {
     name: &'a str,
+    number: i16,
     index: usize,
     /// Whether `former_columns` names it as the predecessor.
     is_declared: bool,
 }
 
 impl ColumnResolver {
+    /// Fails if a row that was read from the table may have had another key before a replacement. The old column decides while it
+    /// exists. After that, the application must have written the new column itself, or the operator must vouch for the copy, with
+    /// `former_columns` or by requesting a resend. Only a `null` entry vouches for a column with a computed default.
+    pub fn check_for_changed_keys<'a>(
+        &self,
+        rows: impl Iterator<Item = TableRow<'a>>,
+        is_resend: bool,
+    ) -> Result<(), Failure> {
+        let keys: Vec<_> = self.replacements().filter(|it| it.is_in_key).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let rows: Vec<_> = rows.collect();
+        let mut unproven = Vec::new();
+        for key in keys {
+            let Some(definition) = self.history.definitions.get(&key.number) else { continue };
+            let has_computed_default = self.current.computed_defaults.contains(&key.number);
+            let has_default =
+                has_computed_default || self.current.constant_defaults.contains_key(&key.number);
+            let is_declared = self.config.former_columns.contains_key(key.name);
+            let is_vouched_for = (is_declared || is_resend) && !has_computed_default;
+            let may_have_changed = |row: TableRow<'_>| {
+                let is_explicit =
+                    !has_default && !key.may_precede(row.xid, definition.next_xid as u32);
+                !key.is_trusted(row)
+                    && key.differs_from_old(row).unwrap_or(!(is_explicit || is_vouched_for))
+            };
+            if rows.iter().copied().any(may_have_changed) {
+                unproven.push(key.name);
+            }
+        }
+        advice::unproven_keys(&self.config, &unproven).map_or(Ok(()), Err)
+    }
+
+    /// Fails if a row can still have its key in a predecessor of the column `name`, whose hash would then select the wrong shard.
+    pub fn check_shard_column(&self, name: &str) -> Result<(), Failure> {
+        let row = self.current_row();
+        let index = row.index_of_name(name);
+        let keys = self.replaced_keys(&row);
+        let key = keys.iter().find(|key| Some(key.index) == index);
+        match key.and_then(|key| row.names.get(key.old_index)) {
+            Some(old) => Err(advice::unfinished_shard_column(&self.config, name, old)),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the pairs of a new and an old key column in `row`, except where `former_columns` accepts the rows as they are.
     pub(super) fn replaced_keys(&self, row: &NumberedRow<'_>) -> Vec<ReplacedKey> {
         let mut proposal = self.config.former_columns.clone();
@@ -43,14 +91,19 @@ impl ColumnResolver {
 
         let mut keys = Vec::new();
         for (name, number, index, old) in pairs {
-            let has_computed_default = self.current.computed_defaults.contains(&number);
+            let history = &self.history;
+            let dropped_at = history.dropped.get(&old.number).map(|it| it.next_xid);
+            // A column that another migration dropped has no reason to equal the key.
+            let must_agree = old.is_declared
+                || history.displaced_by(number).contains(&old.number)
+                || dropped_at == history.replaced_at.get(&number).copied();
             keys.push(ReplacedKey {
                 index,
                 old_index: old.index,
                 defaults: self.known_defaults(number).into_iter().map(str::to_owned).collect(),
                 hold_if_unfilled: (!old.is_declared)
                     .then(|| advice::unfilled_key(&self.config, name, old.name, &proposal)),
-                hold_if_different: has_computed_default
+                hold_if_different: (must_agree && history.definitions.contains_key(&number))
                     .then(|| advice::different_key(&self.config, name, old.name)),
             });
         }
@@ -79,7 +132,7 @@ impl ColumnResolver {
                 old < number && history.was_added(number) && !history.has_had_name(number, name);
             let is_suspected = is_declared || (replaces_dropped && !self.current.contains(old));
             if displaced.contains(&old) || (may_be_replaced && is_suspected) {
-                found.push(OldColumn { name, index, is_declared });
+                found.push(OldColumn { name, number: old, index, is_declared });
             }
         }
         if found.iter().any(|old| old.is_declared) {
