@@ -78,6 +78,9 @@ pub struct ColumnHistory {
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_columns: FormerColumns,
+    /// For each entry `NAME: NAME` of that setting, the column that had the name when the entry was first seen.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    confirmed: BTreeMap<String, i16>,
 }
 
 /// When the relay first found a column dropped.
@@ -167,6 +170,22 @@ impl ColumnHistory {
         self.names.keys().filter(|number| self.has_had_name(**number, name)).count() > 1
     }
 
+    /// Returns the column for which the entry `name: name` of `former_columns` was written, if there is such an entry.
+    pub fn confirmed_column(&self, name: &str) -> Option<i16> {
+        self.confirmed.get(name).copied()
+    }
+
+    fn record_confirmations(&mut self, current: &CurrentColumns) {
+        let earlier = std::mem::take(&mut self.confirmed);
+        for (name, former) in &self.former_columns {
+            if former.as_ref() == Some(name)
+                && let Some(number) = earlier.get(name).copied().or_else(|| current.number_of(name))
+            {
+                self.confirmed.insert(name.clone(), number);
+            }
+        }
+    }
+
     /// Records the current names of the columns, and which columns are gone.
     fn record_columns(&mut self, current: &CurrentColumns) {
         for number in self.names.keys().filter(|number| !current.contains(**number)) {
@@ -194,6 +213,7 @@ impl ColumnHistory {
             Self { uses: BTreeMap::new(), former_columns: former_columns.clone(), ..self.clone() };
         next.last_original_number.get_or_insert(current.last_number);
         next.record_columns(current);
+        next.record_confirmations(current);
         for (number, default) in &current.fast_defaults {
             if next.was_added(*number) {
                 next.initial_defaults.insert(*number, default.clone());
@@ -475,6 +495,7 @@ impl ColumnHistory {
                 .map(|old| (renumber(old), ObservedDefinition::default()))
                 .collect(),
             former_columns: self.former_columns.clone(),
+            confirmed: renumber_uses(&self.confirmed),
         }
     }
 

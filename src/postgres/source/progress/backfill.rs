@@ -31,6 +31,7 @@ use super::{Permit, ReopenReason, StreamReport, SurveyGoal, SurveyOutcome, Track
 use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::missing_table_failure;
+use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::state::{BackfillTarget, SessionAction, Source, State};
 use crate::postgres::table::{Catalog, Digests, Progress, Table};
 use crate::primitives::failure::Failure;
@@ -127,8 +128,7 @@ impl PinnedTables {
                 && let Some(name) = state.renamed_with_gap(source, catalog, table)
             {
                 held.extend(&table.member_oids);
-                obstacle
-                    .get_or_insert_with(|| missing_table_failure(name, Some(table.name.clone())));
+                obstacle.get_or_insert_with(|| renamed_gap_obstacle(catalog, table, name));
             }
         }
 
@@ -350,6 +350,20 @@ pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Positio
     let parked_at_same_lsn = last_parked.filter(|place| place.commit_lsn.as_u64() == backfill_lsn);
     let first_ordinal = parked_at_same_lsn.map_or(0, |place| u64::from(place.ordinal) + 1);
     Position::new(backfill_lsn, first_ordinal)
+}
+
+/// Explains why the stream waits at a table that has lost its configured name before its backfill.
+fn renamed_gap_obstacle(catalog: &Catalog, table: &Table, former_name: &TableName) -> Failure {
+    let name = &table.name;
+    if catalog.tables.values().all(|it| it.name != *former_name) {
+        return missing_table_failure(former_name, Some(name.clone()));
+    }
+    Failure::fixable(format!(
+        "all tables wait, because table `{former_name}` was replaced before its backfill, and is now `{name}`"
+    ))
+    .fix(format!(
+        "list `{name}` in `source.postgres.tables` too, with the same settings and routes, and restart the relay"
+    ))
 }
 
 /// Returns what an operator must repair before the table's backfill can start.

@@ -259,7 +259,8 @@ impl State {
             let quoted = serde_json::Value::from(name.as_str());
             format!(
                 "more than one column has been called `{name}`, so once the present one has the right values, \
-                 add `former_columns: {{{quoted}: {quoted}}}` to the table's settings, and reload the relay"
+                 add `former_columns: {{{quoted}: {quoted}}}` to the table's settings, and reload the relay \
+                 (if that entry already exists, first remove it and reload)"
             )
         });
         let fix =

@@ -121,10 +121,11 @@ impl Selection {
     /// Whether the column that is now called `name` may stand in for a dropped one. The operator must confirm that, except for the
     /// event ID, and for the selection of all rows with an order value, which applies to any order column.
     fn accepts_replacement(&self, table: &Table, name: &str) -> bool {
-        let declared = table.config.former_columns.get(name).and_then(Option::as_deref);
+        let confirmed = table.resolver.history().confirmed_column(name);
+        let is_confirmed = confirmed.is_some() && confirmed == table.column_number(name);
         let selects_ordered_rows =
             table.order_sql().is_some_and(|order| self.condition == format!("{order} IS NOT NULL"));
-        declared == Some(name) || name == table.id_column || selects_ordered_rows
+        is_confirmed || name == table.id_column || selects_ordered_rows
     }
 
     /// Returns the column that each name meant. If no numbers are stored, the table's history identifies the names that only one

@@ -16,6 +16,7 @@ scenarios!(
     a_column_hold_that_stops_the_stream_names_its_fix,
     a_stored_row_filter_follows_a_swap,
     a_stored_row_filter_waits_for_a_replaced_column,
+    a_leftover_entry_does_not_confirm_another_replacement,
     a_condition_without_numbers_follows_a_rename,
     a_condition_without_numbers_waits_at_a_reused_name,
 );
@@ -146,6 +147,25 @@ async fn a_stored_row_filter_follows_a_swap(mut fixture: Fixture) -> ScenarioRes
 async fn a_stored_row_filter_waits_for_a_replaced_column(mut fixture: Fixture) -> ScenarioResult {
     store_row_filter(&mut fixture).await;
     replace_and_confirm_column(&mut fixture).await
+}
+
+async fn a_leftover_entry_does_not_confirm_another_replacement(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    let with_entry = json!([{"table": "public.outbox", "former_columns": {"wanted": "wanted"}}]);
+    fixture.set_source_option("tables", with_entry.clone());
+    request_wanted_rows(&fixture, "wanted").await;
+    fixture.run_sql("ALTER TABLE outbox DROP wanted; ALTER TABLE outbox ADD wanted boolean").await;
+    let mut relay = Relay::start(&fixture.settings);
+    relay.wait_status("the fix", |status| status.to_string().contains("first remove it")).await;
+
+    fixture.run_sql("UPDATE outbox SET wanted = (seq = 2)").await;
+    fixture.set_source_option("tables", json!(["public.outbox"]));
+    relay.reload(&fixture.settings);
+    fixture.wait_for_stored_state(r#"registry::text !~ '"confirmed":'"#).await;
+    fixture.set_source_option("tables", with_entry);
+    relay.reload(&fixture.settings);
+    expect_first_deliveries(&relay, &[2]).await
 }
 
 /// Requests a backfill of the `wanted` rows as earlier releases stored it, without column numbers.

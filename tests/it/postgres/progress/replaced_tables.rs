@@ -2,13 +2,16 @@
 
 use serde_json::json;
 
-use super::fixture::{Fixture, PUBLISH_OUTBOX, ScenarioResult, expect_first_deliveries};
+use super::fixture::{
+    Fixture, PUBLISH_OUTBOX, ScenarioResult, expect_first_deliveries, insert_event_sql,
+};
 use crate::support::Relay;
 
 scenarios!(
     the_backlog_in_the_slot_comes_first,
     a_streamed_table_that_stays_configured_comes_first,
     a_polled_table_that_stays_configured_comes_first,
+    a_second_replacement_before_the_backfill_names_its_fix,
 );
 
 const REPLACE_OUTBOX: &str = "ALTER TABLE outbox RENAME TO outbox_old;
@@ -65,4 +68,34 @@ async fn a_polled_table_that_stays_configured_comes_first(mut fixture: Fixture) 
     fixture.wait_for_stored_state("registry::text ~ 'polling is suspended'").await;
     fixture.run_sql("GRANT SELECT ON outbox_old TO $name").await;
     expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+async fn a_second_replacement_before_the_backfill_names_its_fix(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(REPLACE_OUTBOX).await;
+    fixture.insert_event(1).await;
+    fixture.run_sql(PUBLISH_OUTBOX).await;
+    fixture
+        .run_sql(
+            "CREATE TABLE third (LIKE outbox INCLUDING ALL); GRANT SELECT ON third TO $name;
+             ALTER PUBLICATION $name ADD TABLE third",
+        )
+        .await;
+    let migration = fixture.open_transaction(&insert_event_sql("outbox", 2)).await;
+    let mut relay = Relay::start(&fixture.settings);
+    fixture.wait_for_stored_state("registry::text ~ 'transaction of pid'").await;
+    migration
+        .run("ALTER TABLE outbox RENAME TO middle; ALTER TABLE third RENAME TO outbox; COMMIT")
+        .await;
+    fixture.insert_event(3).await;
+    relay
+        .wait_status("the cause", |status| status.to_string().contains("is now `public.middle`"))
+        .await;
+
+    drop(relay);
+    fixture.set_source_option("tables", json!(["public.outbox", "public.middle"]));
+    let relay = Relay::start(&fixture.settings);
+    expect_first_deliveries(&relay, &[1, 2, 3]).await
 }
