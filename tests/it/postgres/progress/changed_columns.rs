@@ -174,7 +174,7 @@ async fn request_without_numbers(fixture: &Fixture) {
     let path =
         "ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'selections', '0', 'columns']";
     let update = format!(
-        "UPDATE pgoutbox.relay SET resend = resend #- {path} WHERE resend #> {path} IS NOT NULL RETURNING slot"
+        "UPDATE pgoutbox.relay SET epoch = txid_current(), resend = resend #- {path} WHERE resend #> {path} IS NOT NULL RETURNING slot"
     );
     assert_eq!(fixture.sql.rows(&update).await.len(), 1);
 }
