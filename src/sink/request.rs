@@ -53,7 +53,18 @@ pub(super) trait Connector: Send + Sync + 'static {
     /// duplicates, so that the key would end on an outdated event.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = false;
 
-    /// The most requests in flight.
+    /// The most events in one request. A sink that allows several implements [`Connection::send_batch`].
+    const MAX_BATCH_EVENTS: usize = 1;
+
+    /// The limit on the total [`Self::message_bytes`] of a batch. A larger event is sent alone.
+    const MAX_BATCH_BYTES: usize = usize::MAX;
+
+    /// Returns an upper bound on what the event's message counts towards [`Self::MAX_BATCH_BYTES`].
+    fn message_bytes(&self, _event: &RoutedEvent) -> usize {
+        0
+    }
+
+    /// The most events in flight.
     fn concurrency(&self) -> usize;
 
     fn connect(&self) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
@@ -68,6 +79,18 @@ pub(super) trait Connection: Send + Sync + 'static {
         deduplication_id: &str,
     ) -> impl Future<Output = Reply> + Send;
 
+    /// Sends two or more events in one request, and returns one reply for each, in the same order. The events have the same
+    /// destination, and different ordering keys. Like [`Self::send`], which gets the single events, it must apply a timeout.
+    fn send_batch(&self, entries: &[BatchEntry<'_>]) -> impl Future<Output = Vec<Reply>> + Send {
+        async move {
+            let mut replies = Vec::new();
+            for entry in entries {
+                replies.push(self.send(entry.event, entry.deduplication_id).await);
+            }
+            replies
+        }
+    }
+
     /// Completes when the connection is lost, so that the requests in flight can get no response.
     fn closed(&self) -> impl Future<Output = ()> + Send {
         pending()
@@ -80,7 +103,16 @@ pub(super) trait Connection: Send + Sync + 'static {
     }
 }
 
-/// The result of one request.
+/// One of the events that share a request.
+#[derive(Clone, Copy)]
+pub(super) struct BatchEntry<'a> {
+    pub event: &'a RoutedEvent,
+    /// Consists of at most 43 hexadecimal digits and hyphens.
+    pub deduplication_id: &'a str,
+}
+
+/// The result of sending one event.
+#[derive(Clone, Debug)]
 pub(super) enum Reply {
     Accepted,
     /// The failure's class says whether the event is invalid, the destination needs an operator, or a retry may succeed.
