@@ -13,8 +13,9 @@
 //! The submodules are:
 //!
 //! - `kafka`, `rabbitmq`, `http`, `nats` and `stdout`, which each implement a sink;
+//! - `amazon`, which implements the SQS and SNS sinks;
 //! - `null`, a sink for benchmarks and tests, which discards every event;
-//! - `request`, the common part of the HTTP and NATS sinks, which send one request per event;
+//! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per event or batch;
 //! - `mailbox`, the queue that carries a sink's reports to the relay;
 //! - `start`, which starts the configured sinks, either for delivery or only to test them;
 //! - `fault`, which compares startup failures, so that a reload can tell a new failure from an existing one;
@@ -30,6 +31,8 @@ mod request;
 mod http;
 #[cfg(feature = "nats")]
 mod nats;
+#[cfg(feature = "aws")]
+mod amazon;
 pub mod stdout;
 mod fault;
 pub mod start;
@@ -111,6 +114,9 @@ pub enum Pace {
 #[derive(Clone, Debug)]
 pub enum Report {
     Outcome(DeliveryId, Outcome),
+    /// The next reports, as many as this number, are the outcomes of one request, which counts once in the relay's limits and
+    /// circuit breakers. An outcome without this announcement had a request of its own. See [`Report::of_request`].
+    Batch(usize),
     /// The sink has given up all its deliveries in flight, for example because it has replaced its Kafka producers. The relay
     /// must enqueue again, in order and at this pace, every delivery that was neither acknowledged nor rejected. If there is
     /// none, only the pace changes. With [`LaneLimit::SlowStart`], each lane starts again with one event in flight.
@@ -140,6 +146,15 @@ pub enum Report {
         destination: String,
         failure: Failure,
     },
+}
+
+impl Report {
+    /// Builds the reports for the outcomes of one request. They must enter the mailbox in one call of [`Mailbox::put_all`].
+    pub fn of_request(outcomes: Vec<(DeliveryId, Outcome)>) -> impl Iterator<Item = Self> {
+        let announcement = (outcomes.len() > 1).then_some(Self::Batch(outcomes.len()));
+        let outcomes = outcomes.into_iter().map(|(id, outcome)| Self::Outcome(id, outcome));
+        announcement.into_iter().chain(outcomes)
+    }
 }
 
 pub type Sink = Box<dyn SinkClient>;
@@ -198,10 +213,17 @@ pub trait SinkClient: Debug + Send + Sync {
 
     fn lane_limit(&self) -> LaneLimit;
 
-    /// Returns the sink's limit on requests in flight, if it has one, which the relay shares among destinations. Such a
+    /// Returns the sink's limit on events in flight, if it has one, which the relay shares among destinations. Such a
     /// sink must have `LaneLimit::Fixed(1)`.
     fn concurrency(&self) -> Option<usize> {
         None
+    }
+
+    /// Returns the most events in one request, for a sink with a [`SinkClient::concurrency`]. The relay enqueues up to this many
+    /// events of one destination in a row, so the sink should not form its requests before [`SinkClient::end_batch`]. It reports
+    /// their outcomes with [`Report::of_request`].
+    fn batch_size(&self) -> usize {
+        1
     }
 
     /// Whether the receiver may discard an event that it has already received.
