@@ -21,6 +21,7 @@
 //! | `scalars` | Parses the YAML and JSON files of other tools, for `pgoutbox import` |
 
 mod alerts;
+mod amazon;
 mod amqp;
 mod addressing;
 mod aws;
@@ -97,6 +98,7 @@ pub use alerts::{
     AlertMetric, AlertRule, AlertsConfig, Credentials, EndpointConfig, ReceiverConfig,
     ReceiverKind, Severity, WAL_STATUSES,
 };
+pub use amazon::{AmazonConfig, AmazonService, BodyEncoding};
 pub use amqp::AmqpUrl;
 pub use aws::AwsIam;
 #[cfg(feature = "aws")]

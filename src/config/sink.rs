@@ -42,6 +42,8 @@ pub enum SinkConfig {
     RabbitMq(RabbitMqConfig),
     Http(Box<HttpSinkConfig>),
     Nats(NatsConfig),
+    /// An `sqs` or `sns` sink.
+    Amazon(AmazonConfig),
     Stdout,
     /// This sink discards its events. Only benchmarks and tests configure it.
     Null,
