@@ -1,7 +1,7 @@
 //! Creates the IAM tokens with which the Kafka sink logs in to Amazon MSK, and the PostgreSQL client to RDS.
 //!
 //! A token is a presigned URL, which this process signs. Credentials are looked up for each login, so nothing is
-//! cached that could expire.
+//! cached that could expire. The SQS and SNS sinks instead sign every request, with a [`Signer`] from their [`CredentialCache`].
 //!
 //! [`identity`] looks up the credentials with AWS's SDK, for which [`connector`] is the HTTP client and [`session_name`] supplies the
 //! name of an STS role session. [`container`] fetches the credentials of an ECS or EKS container without the SDK.
@@ -12,6 +12,8 @@ mod session_name;
 mod identity;
 mod container;
 mod signature;
+mod signer;
+mod cache;
 
 use std::time::SystemTime;
 
@@ -21,9 +23,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use super::http_client::encode_url_component;
 use crate::config::{AwsIam, Secret};
 use crate::primitives::failure::Failure;
+pub use cache::CredentialCache;
 use container::ContainerEndpoint;
 use identity::Identity;
 use signature::TOKEN_LIFETIME;
+pub use signer::Signer;
 
 /// Returns a token for the MSK cluster of these `brokers`, and the time when it expires.
 pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {

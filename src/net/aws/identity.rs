@@ -1,4 +1,4 @@
-//! Looks up the AWS credentials and the region with which the relay signs its MSK and RDS tokens.
+//! Looks up the AWS credentials and the region with which the relay signs its MSK and RDS tokens, and its SQS and SNS requests.
 //!
 //! The credentials come from the SDK's default credential chain. If `aws_iam` names a role, they are then used to
 //! assume that role.
@@ -40,8 +40,7 @@ impl Identity {
             Failure::transient(format!("cannot get AWS credentials: timed out after {seconds} s"))
         })??;
         if found.credentials.expiry().is_some_and(|expiry| expiry <= SystemTime::now()) {
-            return Err(Failure::transient("the AWS credentials have expired")
-                .fix("renew them at their source, and check for clock skew"));
+            return Err(expired_failure());
         }
         Ok(found)
     }
@@ -68,7 +67,7 @@ impl Identity {
         }
         let sdk = Box::pin(loader.load()).await;
         let region = sdk.region().map(ToString::to_string).ok_or_else(|| {
-            Failure::fixable("cannot determine the AWS region from the host names")
+            Failure::fixable("cannot determine the AWS region")
                 .fix("set `aws_iam.region` or `AWS_REGION`")
         })?;
 
@@ -84,6 +83,11 @@ impl Identity {
         };
         Ok(Self { credentials, region })
     }
+}
+
+pub(super) fn expired_failure() -> Failure {
+    Failure::transient("the AWS credentials have expired")
+        .fix("renew them at their source, and check for clock skew")
 }
 
 async fn assume_role(
