@@ -1,18 +1,22 @@
-//! Implements the common part of the HTTP and NATS sinks, which send one request per event. Such a sink only implements
-//! [`Connector`] and [`Connection`].
+//! Implements the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per event or per batch of events.
+//! Such a sink only implements [`Connector`] and [`Connection`].
 //!
 //! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The sink also limits its
-//! total of concurrent requests, and the relay decides how the destinations share them.
+//! total of events in flight, and the relay decides how the destinations share them.
 //!
-//! - `deduplication` computes each request's *deduplication ID*, by which the receiver can recognize a redelivered event.
+//! - `batch` groups the waiting events into requests, if the receiver accepts several at once.
+//! - `deduplication` computes each event's *deduplication ID*, by which the receiver can recognize a redelivered event.
 //! - `driver` is the background task that connects, sends the requests and reports their outcomes.
 //! - `inbox` queues the events between the relay and that task.
 //! - `throttling` keeps an event from being sent again before its `Retry-After` has passed.
 
+mod batch;
 mod deduplication;
 mod driver;
 mod inbox;
 mod throttling;
+#[cfg(test)]
+mod tests;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -25,7 +29,7 @@ use tokio::time::timeout;
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
 use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Recoveries, SinkClient};
-use crate::primitives::failure::{Failure, FailureClass, FailureScope};
+use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 
@@ -52,6 +56,9 @@ pub(super) trait Connector: Send + Sync + 'static {
     /// remembers only recent IDs. With unchanged IDs, it would store a key's old events again but discard the recent ones as
     /// duplicates, so that the key would end on an outdated event.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = false;
+
+    /// Whether the receiver gets the event's message key, which is then part of the deduplication ID.
+    const SENDS_MESSAGE_KEY: bool = false;
 
     /// The most events in one request. A sink that allows several implements [`Connection::send_batch`].
     const MAX_BATCH_EVENTS: usize = 1;
@@ -128,6 +135,11 @@ impl Reply {
         Self::Failed(failure.unacknowledged())
     }
 
+    /// Whether the receiver was reached but is out of order, as with status 500.
+    fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Failed(failure) if failure.kind() == FailureKind::Unavailable)
+    }
+
     /// Converts the reply for the relay, which retries a `Returned` event after a backoff.
     fn into_outcome(self) -> Outcome {
         match self {
@@ -167,8 +179,8 @@ pub(super) struct RequestSink {
 
 impl RequestSink {
     /// Tries once to connect, and spawns the driver. If that attempt fails and `needs_broker` is false, the driver retries.
-    pub(super) async fn start(
-        connector: impl Connector,
+    pub(super) async fn start<C: Connector>(
+        connector: C,
         context: SinkContext<'_>,
     ) -> Result<Self, Failure> {
         let connection = Box::pin(connector.connect()).await;
@@ -179,7 +191,11 @@ impl RequestSink {
         };
         context.mailbox.set_connected(connection.is_ok());
 
-        let inbox = Arc::new(RequestInbox::new(context.mailbox.clone(), connector.concurrency()));
+        let inbox = Arc::new(RequestInbox::new(
+            context.mailbox.clone(),
+            connector.concurrency(),
+            C::MAX_BATCH_EVENTS,
+        ));
         let driver = RequestDriver {
             connector,
             inbox: Arc::clone(&inbox),
@@ -200,9 +216,13 @@ impl SinkClient for RequestSink {
         LaneLimit::Fixed(1)
     }
 
-    /// Returns the limit on requests in flight, which is also the capacity of the inbox.
+    /// Returns the limit on events in flight, which is also the capacity of the inbox.
     fn concurrency(&self) -> Option<usize> {
         Some(self.inbox.capacity)
+    }
+
+    fn batch_size(&self) -> usize {
+        self.inbox.batch_size
     }
 
     /// Declares that the receiver may discard a repeated event, because of its deduplication ID.
@@ -222,7 +242,7 @@ impl SinkClient for RequestSink {
     }
 
     fn end_batch(&mut self) {
-        self.inbox.work_available.notify_one();
+        self.inbox.flush();
     }
 
     /// Makes a driver that waits to reconnect try at once.

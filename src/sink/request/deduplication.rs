@@ -1,4 +1,4 @@
-//! Computes the ID by which an HTTP or NATS receiver recognizes a redelivered event. The request driver sends it with
+//! Computes the ID by which a receiver recognizes a redelivered event. The request driver sends it with
 //! each event. It stays the same across retries and restarts, and differs between messages.
 
 use std::borrow::Cow;
@@ -15,7 +15,8 @@ const ID_BYTES: usize = 16;
 /// The length prefix of a NULL field, which distinguishes it from an empty one.
 const NULL_LENGTH: u64 = u64::MAX;
 
-/// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name.
+/// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name. `key` is the message key, or `None` if
+/// the event has none or the receiver does not get it.
 ///
 /// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss. Event IDs repeat across
 /// tables and after a sequence restarts, so the hash covers the whole message. If the source polls, the message can contain
@@ -23,7 +24,12 @@ const NULL_LENGTH: u64 = u64::MAX;
 ///
 /// A resend, a dead letter or a Cassandra sweep repeats an event on purpose. The header that it adds to the message
 /// changes the ID, so that the receiver does not discard the repetition.
-pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEvent) -> String {
+pub(super) fn deduplication_id(
+    relay: &str,
+    is_polling: bool,
+    event: &RoutedEvent,
+    key: Option<&[u8]>,
+) -> String {
     let read_at = if is_polling { read_time(event) } else { None };
     let without_read_time = |part| remove_time(part, read_at.as_deref());
     let mut hash = Context::new(&SHA256);
@@ -46,6 +52,10 @@ pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEven
     for (name, value) in event.headers.iter() {
         hash_field(Some(name.as_bytes()));
         hash_field(value.map(|it| without_read_time(it)).as_deref());
+    }
+    // A header has two fields, so this single one cannot be mistaken for one.
+    if let Some(key) = key {
+        hash_field(Some(&remove_time(key, read_at.as_deref())));
     }
 
     let digest = hash.finish();

@@ -1,4 +1,4 @@
-//! Runs the background task of an HTTP or NATS sink. It takes events from the inbox, sends one request for each, reports
+//! Runs the background task of a request sink. It takes events from the inbox, sends them alone or in batches, reports
 //! the outcomes to the relay's mailbox, and reconnects with backoff. Retrying an event is left to the relay.
 //!
 //! The *inbox* is the queue of events from the relay, and the *mailbox* is the queue of reports back to it. The inbox is *finishing* once
@@ -13,12 +13,13 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{sleep, timeout};
 
+use super::batch::{Batch, form_batches};
 use super::deduplication::deduplication_id;
 use super::inbox::RequestInbox;
 use super::throttling::ThrottledEvents;
-use super::{Connection, Connector, Reply};
+use super::{BatchEntry, Connection, Connector, Reply};
 use crate::primitives::backoff::BackoffPolicy;
-use crate::primitives::failure::{Failure, FailureKind};
+use crate::primitives::failure::Failure;
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Report};
@@ -35,7 +36,7 @@ pub(super) struct RequestDriver<C> {
     /// The queue of events from the relay. It accepts events only while open, and returns them to the relay when closed.
     pub inbox: Arc<RequestInbox>,
     pub relay_name: String,
-    /// Whether the source polls its tables. Each request has a *deduplication ID*, a hash by which the receiver recognizes a
+    /// Whether the source polls its tables. Each event has a *deduplication ID*, a hash by which the receiver recognizes a
     /// redelivered event. For a polled event, that hash omits the time of reading, which changes after a restart.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
@@ -85,30 +86,53 @@ impl<C: Connector> RequestDriver<C> {
     /// Sends events on `connection` until it closes, the receiver is unreachable or the sink stops. In the last two cases, it
     /// first awaits the requests in flight. An abandoned request could otherwise reach the receiver after its own retry.
     async fn serve(&self, connection: &C::Connection) {
-        let mut in_flight = FuturesUnordered::new();
+        // A sink uses only one of these two sets of requests, so that a sink without batches allocates nothing for them.
+        let mut singles = FuturesUnordered::new();
+        let mut batches = FuturesUnordered::new();
+        let mut events_in_flight = 0;
         let mut must_reconnect = false;
         let mut closed = pin!(connection.closed());
         let mut reports = Vec::new();
         loop {
             if !must_reconnect {
-                let events = self.inbox.take(self.connector.concurrency() - in_flight.len());
-                in_flight
-                    .extend(events.into_iter().map(|(id, event)| self.send(connection, id, event)));
+                let events = self.inbox.take(self.connector.concurrency() - events_in_flight);
+                events_in_flight += events.len();
+                if C::MAX_BATCH_EVENTS > 1 {
+                    for batch in form_batches(&self.connector, events) {
+                        batches.push(self.send_batch(connection, batch));
+                    }
+                } else {
+                    for (id, event) in events {
+                        singles.push(self.send(connection, id, event));
+                    }
+                }
             }
             self.inbox.mailbox.put_all(reports.drain(..));
-            if in_flight.is_empty() && (must_reconnect || self.inbox.is_finishing()) {
+            if events_in_flight == 0 && (must_reconnect || self.inbox.is_finishing()) {
                 return;
             }
             tokio::select! {
-                Some(first) = in_flight.next() => {
+                Some(first) = singles.next() => {
                     // Collect the other replies that have arrived too, to report them in one batch.
-                    let ready = iter::from_fn(|| in_flight.next().now_or_never().flatten());
+                    let ready = iter::from_fn(|| singles.next().now_or_never().flatten());
                     for (id, reply) in iter::once(first).chain(ready) {
                         if matches!(reply, Reply::Unreachable(_)) {
                             must_reconnect = true;
                         }
+                        events_in_flight -= 1;
                         reports.push(Report::Outcome(id, reply.into_outcome()));
                     }
+                }
+                Some(replies) = batches.next(), if C::MAX_BATCH_EVENTS > 1 => {
+                    let mut outcomes = Vec::with_capacity(replies.len());
+                    for (id, reply) in replies {
+                        if matches!(reply, Reply::Unreachable(_)) {
+                            must_reconnect = true;
+                        }
+                        events_in_flight -= 1;
+                        outcomes.push((id, reply.into_outcome()));
+                    }
+                    reports.extend(Report::of_request(outcomes));
                 }
                 () = self.inbox.work_available.notified() => {}
                 () = &mut closed => return,
@@ -124,23 +148,76 @@ impl<C: Connector> RequestDriver<C> {
         id: DeliveryId,
         event: RoutedEvent,
     ) -> (DeliveryId, Reply) {
-        let mut dedup_id = deduplication_id(&self.relay_name, self.is_polling, &event);
-        // `pgoutbox recover` can send a table's processed rows again. They need new IDs, or the receiver would discard them.
-        // The suffix counts how often that has been requested for this event's table.
-        if C::RECOVERY_CHANGES_DEDUPLICATION_IDS
-            && let Some(count) = self.inbox.recovery_count(&event.event.shape)
-        {
-            dedup_id = format!("{dedup_id}-{count}");
-        }
-
+        let dedup_id = self.deduplication_id(&event);
         let reply = match self.throttled.reply_if_throttled(&dedup_id) {
             Some(reply) => reply,
             // `record` remembers the reply's `Retry-After`, if it has one, and passes the reply on.
             None => self.throttled.record(&dedup_id, connection.send(&event, &dedup_id).await),
         };
-        if matches!(&reply, Reply::Failed(failure) if failure.kind() == FailureKind::Unavailable) {
+        if reply.is_unavailable() {
             sleep(FAILURE_DELAY).await;
         }
         (id, reply)
+    }
+
+    /// Sends a batch in one request, and returns one reply for each event. Like [`Self::send`], it does not send an event
+    /// whose `Retry-After` has not passed yet.
+    async fn send_batch(
+        &self,
+        connection: &C::Connection,
+        batch: Batch,
+    ) -> Vec<(DeliveryId, Reply)> {
+        let dedup_ids: Vec<String> =
+            batch.events.iter().map(|(_, event)| self.deduplication_id(event)).collect();
+        let mut results = Vec::with_capacity(batch.events.len());
+        let mut sent_ids = Vec::with_capacity(batch.events.len());
+        let mut entries = Vec::with_capacity(batch.events.len());
+        for ((id, event), dedup_id) in batch.events.iter().zip(&dedup_ids) {
+            if let Some(reply) = self.throttled.reply_if_throttled(dedup_id) {
+                results.push((*id, reply));
+            } else {
+                sent_ids.push(*id);
+                entries.push(BatchEntry { event, deduplication_id: dedup_id });
+            }
+        }
+
+        let mut replies = match entries.as_slice() {
+            [] => Vec::new(),
+            [entry] => {
+                let reply = connection.send(entry.event, entry.deduplication_id).await;
+                vec![reply]
+            }
+            several => connection.send_batch(several).await,
+        };
+        // Replies are matched to events by position. With a wrong count, an acknowledgement could settle the wrong event.
+        if replies.len() != entries.len() {
+            let failure =
+                Failure::transient("the response does not have one result for each event");
+            replies = vec![Reply::unconfirmed(failure); entries.len()];
+        }
+        for ((id, entry), reply) in sent_ids.into_iter().zip(&entries).zip(replies) {
+            results.push((id, self.throttled.record(entry.deduplication_id, reply)));
+        }
+
+        // A receiver that has accepted part of the batch is working, and those acknowledgements should not wait.
+        let has_accepted = results.iter().any(|(_, reply)| matches!(reply, Reply::Accepted));
+        let is_unavailable = results.iter().any(|(_, reply)| reply.is_unavailable());
+        if is_unavailable && !has_accepted {
+            sleep(FAILURE_DELAY).await;
+        }
+        results
+    }
+
+    fn deduplication_id(&self, event: &RoutedEvent) -> String {
+        let key = if C::SENDS_MESSAGE_KEY { event.key.as_deref() } else { None };
+        let hash = deduplication_id(&self.relay_name, self.is_polling, event, key);
+        // `pgoutbox recover` can send a table's processed rows again. They need new IDs, or the receiver would discard them.
+        // The suffix counts how often that has been requested for this event's table.
+        if C::RECOVERY_CHANGES_DEDUPLICATION_IDS
+            && let Some(count) = self.inbox.recovery_count(&event.event.shape)
+        {
+            return format!("{hash}-{count}");
+        }
+        hash
     }
 }

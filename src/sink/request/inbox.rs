@@ -1,4 +1,4 @@
-//! Queues events between the relay and the driver task of an HTTP or NATS sink.
+//! Queues events between the relay and the driver task of a request sink.
 //!
 //! The inbox is open while the driver has a connection. Closing it reports a *reset*, which tells the relay to enqueue all
 //! unsettled events again. If the inbox refuses an event, `Report::Room` later tells the relay to continue.
@@ -22,6 +22,8 @@ pub(super) struct RequestInbox {
     pub retry_requested: Notify,
     /// The maximum number of queued events.
     pub capacity: usize,
+    /// The most events in one request.
+    pub batch_size: usize,
     /// How often `pgoutbox recover` has requested processed rows again, by schema and table. The driver can append this
     /// count to the ID by which the receiver detects duplicates, so that the receiver does not discard those rows.
     pub recoveries: Mutex<Recoveries>,
@@ -31,6 +33,9 @@ pub(super) struct RequestInbox {
 #[derive(Debug, Default)]
 struct InboxState {
     queue: VecDeque<(DeliveryId, RoutedEvent)>,
+    /// How many events at the back of the queue wait for [`RequestInbox::flush`]. The driver runs in parallel with the relay,
+    /// and would otherwise send the first events of a batch while the relay still pushes the rest. It stays 0 without batches.
+    unflushed_events: usize,
     /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
     /// The count covers all reports up to the last opening, and so includes the reset of the closing before it. If the relay
     /// pushed an event and only then took that reset, it would enqueue the event a second time.
@@ -42,12 +47,13 @@ struct InboxState {
 }
 
 impl RequestInbox {
-    pub(super) fn new(mailbox: Mailbox, capacity: usize) -> Self {
+    pub(super) fn new(mailbox: Mailbox, capacity: usize, batch_size: usize) -> Self {
         Self {
             mailbox,
             work_available: Notify::new(),
             retry_requested: Notify::new(),
             capacity,
+            batch_size,
             recoveries: Mutex::default(),
             state: Mutex::default(),
         }
@@ -63,10 +69,21 @@ impl RequestInbox {
                 .is_some_and(|required| required <= self.mailbox.reports_taken());
         if has_room {
             state.queue.push_back((id, event.clone()));
+            if self.batch_size > 1 {
+                state.unflushed_events += 1;
+            }
         } else {
             state.must_report_room = true;
         }
         has_room
+    }
+
+    /// Lets the driver take all queued events, and wakes it.
+    pub(super) fn flush(&self) {
+        if self.batch_size > 1 {
+            self.state.lock().unflushed_events = 0;
+        }
+        self.work_available.notify_one();
     }
 
     /// Returns the number of recoveries of the table that `shape` describes, or `None` if it has had none.
@@ -77,7 +94,7 @@ impl RequestInbox {
     /// Removes the oldest events from the queue, for the driver to send.
     pub(super) fn take(&self, max_events: usize) -> Vec<(DeliveryId, RoutedEvent)> {
         let mut state = self.state.lock();
-        let count = max_events.min(state.queue.len());
+        let count = max_events.min(state.queue.len() - state.unflushed_events);
         if count > 0 && state.must_report_room {
             state.must_report_room = false;
             self.mailbox.put(Report::Room);
@@ -101,6 +118,7 @@ impl RequestInbox {
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.required_reports = None;
+        state.unflushed_events = 0;
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
         // `Withdrawn` lists the deliveries that never reached the receiver. A reset must name a pace, which limits the events in
         // flight per lane. The pace has no effect on these sinks, whose limit is always one.
@@ -111,6 +129,7 @@ impl RequestInbox {
     pub(super) fn finish(&self) -> bool {
         let mut state = self.state.lock();
         state.is_finishing = true;
+        state.unflushed_events = 0;
         self.work_available.notify_one();
         state.required_reports.is_some()
     }
