@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use lapin::options::{BasicGetOptions, QueueDeclareOptions, QueueDeleteOptions};
 use lapin::types::FieldTable;
 use lapin::{Channel, Connection, ConnectionProperties};
@@ -19,6 +21,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::common::amazon::{Emulator, FIFO_NAME, Service};
 use crate::common::blocking::{RUNTIME, pause_ms, wait};
 use crate::common::nats::{NatsServer, Streams};
 use crate::common::proxy::Proxy;
@@ -30,17 +33,28 @@ const KAFKA_PARTITIONS: i32 = 4;
 const WEBHOOK_PATH: &str = "/events";
 const KAFKA_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Broker {
     Kafka,
     RabbitMq,
     Http,
     Nats,
+    /// A FIFO queue in an emulator.
+    Sqs,
+}
+
+impl Broker {
+    pub const ALL: [Self; 5] = [Self::Kafka, Self::RabbitMq, Self::Http, Self::Nats, Self::Sqs];
+
+    /// Whether the destination discards a record whose deduplication ID it has seen before.
+    pub fn deduplicates(self) -> bool {
+        matches!(self, Self::Http | Self::Nats | Self::Sqs)
+    }
 }
 
 /// A message that a destination has received. Header names are in lowercase.
 pub struct Record {
-    /// The key of a Kafka record, which is empty if it is null. The other destinations have no keys.
+    /// The key of a Kafka record, which is empty if it is null. It is `None` for the other destinations.
     pub key: Option<String>,
     pub headers: BTreeMap<String, String>,
     pub payload: Vec<u8>,
@@ -72,6 +86,10 @@ enum Reader {
         next: usize,
         _server: NatsServer,
     },
+    Sqs {
+        emulator: Box<Emulator>,
+        next: usize,
+    },
 }
 
 /// A topic, queue, webhook or stream with its consumer. Dropping it deletes the destination.
@@ -93,6 +111,7 @@ impl Destination {
             Broker::RabbitMq => Self::create_rabbitmq_queue(name),
             Broker::Http => Ok(Self::start_webhook(name)),
             Broker::Nats => Ok(Self::create_nats_stream(name)),
+            Broker::Sqs => Ok(Self::create_sqs_queue()),
         }
     }
 
@@ -164,10 +183,21 @@ impl Destination {
         }
     }
 
+    fn create_sqs_queue() -> Self {
+        let emulator = Box::new(Emulator::start(Service::Sqs));
+        let proxy = RUNTIME.block_on(Proxy::start(emulator.port));
+        let mut sink = emulator.sink_through(proxy.port());
+        // Some of the walk's events are encoded with Avro, and SQS accepts only text.
+        sink["sqs"]["body"] = json!("base64");
+        let route = emulator.route();
+        let reader = Reader::Sqs { emulator, next: 0 };
+        Self { proxy, sink, route, name: FIFO_NAME.to_owned(), reader }
+    }
+
     /// Returns the name that a relay's status gives this destination.
     pub fn name_in_status(&self) -> String {
         match self.reader {
-            Reader::Kafka { .. } | Reader::Nats { .. } => self.name.clone(),
+            Reader::Kafka { .. } | Reader::Nats { .. } | Reader::Sqs { .. } => self.name.clone(),
             Reader::RabbitMq { .. } => format!("default exchange, routing key {}", self.name),
             Reader::Http { .. } => WEBHOOK_PATH.to_owned(),
         }
@@ -210,6 +240,13 @@ impl Destination {
                 );
                 *next += records.len();
             }
+            Reader::Sqs { emulator, next } => {
+                for message in RUNTIME.block_on(emulator.read_all()).iter().skip(*next) {
+                    let payload = STANDARD.decode(&message.body)?;
+                    records.push(Record { key: None, headers: message.headers.clone(), payload });
+                }
+                *next += records.len();
+            }
             Reader::RabbitMq { channel, .. } => {
                 let name = self.name.as_str();
                 let options = BasicGetOptions { no_ack: true };
@@ -233,7 +270,7 @@ impl Destination {
     fn delete(&self) -> Result {
         let (connection, channel) = match &self.reader {
             Reader::RabbitMq { connection, channel } => (connection, channel),
-            Reader::Http { .. } | Reader::Nats { .. } => return Ok(()),
+            Reader::Http { .. } | Reader::Nats { .. } | Reader::Sqs { .. } => return Ok(()),
             Reader::Kafka { .. } => {
                 return wait(
                     kafka_admin_client()?.delete_topics(&[&self.name], &AdminOptions::new()),

@@ -22,7 +22,7 @@ pub struct Arrival {
     pub key: String,
     /// The event's number.
     pub event: usize,
-    /// The number of the process that sent it, from a header. It is always 0 for webhooks and NATS, because they deduplicate only if
+    /// The number of the process that sent it, from a header. It is always 0 for webhooks, NATS and SQS, because they deduplicate only if
     /// all processes send the same headers.
     pub process: usize,
 }

@@ -1,5 +1,5 @@
 //! Checks at each settle point of a chaos walk that every key has ended on its newest event, unless a documented
-//! exception exempts it. The walk's webhooks and NATS streams deduplicate; Kafka and RabbitMQ do not.
+//! exception exempts it. The walk's webhooks, NATS streams and SQS FIFO queues deduplicate; Kafka and RabbitMQ do not.
 //!
 //! A *walk* is one seeded run of random actions. It refers to its relays, tables and events by index. The *ledger* is
 //! the walk's own list of the events that it has written. At a *settle point*, all faults end, the current
@@ -10,7 +10,6 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use crate::Result;
-use crate::brokers::Broker;
 use crate::common::blocking::pause_ms;
 use crate::delays::DelayCause;
 use crate::incomplete::ResentRecord;
@@ -156,7 +155,7 @@ impl Walk<'_> {
         sink: usize,
         record: &LastRecord,
     ) -> Option<&'static str> {
-        let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
+        let deduplicates = self.scenario.sinks[sink].deduplicates();
         let last = &self.events[record.event];
         // Events are numbered from 0, and `events_before_rename` is how many the walk had written when it renamed the table.
         let predates_rename = last.number < self.tables[last.source?].events_before_rename;
@@ -182,7 +181,7 @@ impl Walk<'_> {
 
         // Suppose that the relay repeats both events after the route has moved. A receiver that deduplicates accepts `last` if that
         // first went to the other sink, but discards `newest`, which it already has.
-        let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
+        let deduplicates = self.scenario.sinks[sink].deduplicates();
         let last_obligation = last.obligations.get(&relay)?;
         let first_went_to_other_sink = last_obligation.resends == 0
             && last_obligation.delivered_to_sinks.first() != Some(&sink);

@@ -38,7 +38,7 @@ impl Options {
         let database =
             env_or("CHAOS_DATABASE", if old_binary.is_some() { "default" } else { "random" });
         Ok(Self {
-            seeds: parse_seeds(seeds.as_deref().unwrap_or("1-8"))?,
+            seeds: parse_seeds(seeds.as_deref().unwrap_or("1-10"))?,
             jobs: positive_env_or("CHAOS_JOBS", "4")?,
             actions_per_walk: positive_env_or("CHAOS_ACTIONS", "100")?,
             enabled_actions: select_actions(&faults)?,

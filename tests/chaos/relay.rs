@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::Result;
 use crate::actions::pausing::ConfirmedPause;
+use crate::common::amazon::DUMMY_AWS_ENVIRONMENT;
 use crate::common::binary::Binary;
 use crate::common::blocking::{RUNTIME, pause_ms};
 use crate::common::http;
@@ -196,7 +197,7 @@ fn write_config_file(binary: &Binary, config: &Value, port: u16, process: usize)
     for route in config["routes"].as_array_mut().into_iter().flatten() {
         // Headers are part of the deduplication ID, so a deduplicating receiver must get the same ones from every process.
         let sink = &sinks[route["sink"].as_str().unwrap_or_default()];
-        let deduplicates = sink.get("http").is_some() || sink.get("nats").is_some();
+        let deduplicates = ["http", "nats", "sqs"].into_iter().any(|kind| sink.get(kind).is_some());
         let named_process = if deduplicates { 0 } else { process };
         route["headers"]["process"] = json!(named_process.to_string());
     }
@@ -219,6 +220,7 @@ impl Walk<'_> {
 
         // The launcher is a wrapper that kills the program when this thread ends.
         let mut command = binary.command_with_launcher(launcher(), args);
+        command.envs(DUMMY_AWS_ENVIRONMENT);
         command.env("PGPASSFILE", self.log_dir.join("pgpass"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.span_collector.url);
         command.env("OTEL_BSP_SCHEDULE_DELAY", "200");

@@ -125,16 +125,14 @@ impl<'a> Walk<'a> {
         logs: PathBuf,
     ) -> Result<Self> {
         let mut rng = StdRng::seed_from_u64(seed);
-        // Any four consecutive seeds cover every kind of sink, and eight do so both with polling and with WAL streaming.
+        // Any five consecutive seeds cover every kind of sink, and ten do so both with polling and with WAL streaming.
         // The old binary supports only Kafka and RabbitMQ.
-        let sink_kinds = if options.old_binary.is_some() { 2 } else { 4 };
-        let broker = |n: u64| {
-            [Broker::Kafka, Broker::RabbitMq, Broker::Http, Broker::Nats][(n % sink_kinds) as usize]
-        };
+        let sink_kinds = if options.old_binary.is_some() { 2 } else { Broker::ALL.len() as u64 };
+        let broker = |n: u64| Broker::ALL[(n % sink_kinds) as usize];
         let scenario = Scenario {
-            // The mode alternates with the seed. Adding the number of full cycles through the sinks gives each sink the other mode in
+            // The mode alternates with the sink. Adding the number of full cycles through the sinks gives each sink the other mode in
             // the next cycle.
-            polls: (seed + seed / sink_kinds) & 1 == 0,
+            polls: (seed % sink_kinds + seed / sink_kinds) & 1 == 0,
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),

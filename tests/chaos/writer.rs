@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::Result;
 use crate::actions::scheduling::SCHEDULE_TABLE;
+use crate::brokers::Broker;
 use crate::faults::{Fault, POSTGRES_LINK};
 use crate::ledger::{Event, Kind, Obligation, Outcome, Source};
 use crate::postgres::LOCK_TIMEOUT;
@@ -147,8 +148,13 @@ impl Walk<'_> {
             let source = self.pick(&sources).flatten();
             let unusual = [Kind::NullPayload, Kind::NullKey, Kind::Deleted];
             // Each unusual kind has a chance of 1 in 16.
-            let kind = unusual.get(self.rng.random_range(0..16)).copied();
-            self.append(&mut batch, source, kind.unwrap_or(Kind::Plain));
+            let mut kind =
+                unusual.get(self.rng.random_range(0..16)).copied().unwrap_or(Kind::Plain);
+            // SQS accepts no empty message, so such an event would stay parked under every configuration.
+            if kind == Kind::NullPayload && self.scenario.sinks.contains(&Broker::Sqs) {
+                kind = Kind::Plain;
+            }
+            self.append(&mut batch, source, kind);
         }
         batch
     }

@@ -1,4 +1,4 @@
-//! Tests delivery to each kind of sink: Kafka, RabbitMQ, HTTP and NATS.
+//! Tests delivery to each kind of sink: Kafka, RabbitMQ, HTTP, NATS, SQS and SNS.
 //!
 //! Besides one module for each kind, there are these:
 //!
@@ -8,6 +8,7 @@
 //! | `mixed` | Tests one relay with both a Kafka sink and a RabbitMQ sink |
 //! | `auto_creation` | Tests the creation of missing topics, exchanges and queues |
 //! | `subscribers` | Tests RabbitMQ queues that are deleted, unbound or full, beside healthy ones |
+//! | `amazon_emulated` | Tests SQS and SNS on emulators |
 //! | `conformance` | Tests the guarantees that every sink must keep |
 //! | `degraded` | Tests destinations that hang, throttle or fail for some keys |
 //! | `last_record` | Tests that each key's last record is its newest event, even after redeliveries |
@@ -20,6 +21,7 @@ pub(crate) mod rabbitmq_sink;
 pub(crate) mod mixed;
 pub(crate) mod auto_creation;
 pub(crate) mod subscribers;
+mod amazon_emulated;
 mod conformance;
 mod degraded;
 mod driver;

@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::amazon_emulated;
 use super::outbox::{SinkOutbox, assert_complete_and_ordered, event_number_in, run_pgoutbox};
+use crate::common::amazon::{Emulator, Service};
 use crate::common::nats::NatsServer;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 use crate::support::{
@@ -24,12 +26,14 @@ use crate::support::{
     skip_parked, wait_until,
 };
 
-/// Every sink is set up to reject a message that is larger than this.
+/// Every sink but SQS and SNS is set up to reject a message that is larger than this.
 const MAX_MESSAGE_BYTES: usize = 20_000;
+/// The emulators of SQS and SNS are tested with the limit that the sinks enforce themselves.
+const MAX_AMAZON_MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// Defines a module for each test function, with one test per sink. That test passes it the sink's [`Setup`].
 macro_rules! on_every_sink {
-    ($($test:ident),+) => { $(on_every_sink!($test: kafka, rabbitmq, http, nats);)+ };
+    ($($test:ident),+) => { $(on_every_sink!($test: kafka, rabbitmq, http, nats, sqs, sns);)+ };
     ($test:ident: $($sink:ident),+) => {
         mod $test {
             $(#[tokio::test(flavor = "multi_thread")]
@@ -52,6 +56,7 @@ enum Receiver {
     RabbitMq { reader: Box<RabbitReader>, _vhost: Rabbit },
     Http(WebhookServer),
     Nats(NatsServer),
+    Amazon(Box<Emulator>),
 }
 
 impl Receiver {
@@ -75,7 +80,12 @@ impl Receiver {
                 let messages = server.streams().await.read("S", skipped_messages).await;
                 messages.iter().map(|it| event_number_in(&it.body)).collect()
             }
+            Self::Amazon(emulator) => amazon_emulated::received_numbers(emulator).await,
         }
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        if matches!(self, Self::Amazon(_)) { MAX_AMAZON_MESSAGE_BYTES } else { MAX_MESSAGE_BYTES }
     }
 }
 
@@ -152,6 +162,21 @@ async fn nats() -> Setup {
     (SinkOutbox::create(sink, json!({})).await, proxy, Receiver::Nats(server))
 }
 
+async fn sqs() -> Setup {
+    amazon(Service::Sqs).await
+}
+
+async fn sns() -> Setup {
+    amazon(Service::Sns).await
+}
+
+async fn amazon(service: Service) -> Setup {
+    let emulator = Emulator::start(service);
+    let proxy = Proxy::start(emulator.port).await;
+    let outbox = SinkOutbox::create_for_emulator(&emulator, proxy.port()).await;
+    (outbox, proxy, Receiver::Amazon(Box::new(emulator)))
+}
+
 async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     (outbox, mut proxy, mut receiver): Setup,
 ) {
@@ -196,7 +221,7 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
 
     let _relay = Relay::streaming(settings).await;
     // Event 0 is padded beyond the size limit. Event 1 has the same key, and is parked behind it.
-    let padding_bytes = MAX_MESSAGE_BYTES;
+    let padding_bytes = receiver.max_message_bytes();
     let no_headers = json!({});
     outbox
         .insert_with_padding_and_headers(

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
+use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Emulator};
 use crate::support::{Database, Relay, Server, Settings};
 
 /// How many ordering keys [`SinkOutbox::insert_many`] uses in turn.
@@ -26,15 +27,35 @@ impl SinkOutbox {
         Self::create_in(Database::create(Server::Newest, "sink").await, sink, route).await
     }
 
+    /// Like [`Self::create`], for a sink that reaches an SQS or SNS emulator at `port`, with dummy credentials.
+    pub(super) async fn create_for_emulator(emulator: &Emulator, port: u16) -> Self {
+        let database = Database::create(Server::Newest, "sink").await;
+        let sink = emulator.sink_through(port);
+        Self::create_with_environment(database, sink, emulator.route(), &DUMMY_AWS_ENVIRONMENT)
+            .await
+    }
+
     pub(super) async fn create_in(database: Database, sink: Value, route: Value) -> Self {
+        Self::create_with_environment(database, sink, route, &[]).await
+    }
+
+    async fn create_with_environment(
+        database: Database,
+        sink: Value,
+        route: Value,
+        environment: &[(&'static str, &str)],
+    ) -> Self {
         database.create_outbox().await;
         database.sql().run("ALTER TABLE outbox ADD headers jsonb, ADD seq bigserial").await;
         // Replace the default sink, which prints events. `with_short_waits` limits the relay's backoff to 3 s, and makes it park
         // held events after 1 s.
-        let settings = Settings::stdout(&database)
+        let mut settings = Settings::stdout(&database)
             .with("sinks.out", sink)
             .with("routes", json!([route]))
             .with_short_waits();
+        for &(name, value) in environment {
+            settings.environment.push((name, value.to_owned()));
+        }
         Relay::init(&settings, &database.admin_url());
         Self { database, settings, route }
     }

@@ -50,7 +50,6 @@ impl Relay {
     ) -> Self {
         let file = ConfigFile::new(settings);
         let mut command = file.command("run");
-        command.envs(settings.environment.clone());
         command.args(arguments).envs(environment.iter().copied()).stdin(Stdio::null());
         Self::spawn(command, settings.http_port(), Some(file))
     }
@@ -127,7 +126,7 @@ impl Relay {
     pub(crate) fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         let mut process = file.binary.command(&[&[command], words].concat());
-        process.stdin(Stdio::null()).output().unwrap()
+        process.envs(settings.environment.clone()).stdin(Stdio::null()).output().unwrap()
     }
 
     /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration `settings`.
@@ -373,7 +372,7 @@ struct ConfigFile {
     _dir: TempDir,
     /// The paths of the executable and of the configuration file. `Binary::configure` writes that file.
     binary: Binary,
-    environment: Vec<(&'static str, &'static str)>,
+    environment: Vec<(&'static str, String)>,
 }
 
 impl ConfigFile {
@@ -385,13 +384,17 @@ impl ConfigFile {
         let sabotage = settings.sabotage.map(|fault| ("PGOUTBOX_SABOTAGE", fault));
         // This variable limits the relay's backoff between retries, so that a test does not have to wait as long.
         let max_wait = settings.has_short_waits.then_some(("PGOUTBOX_MAX_WAIT_MS", "3000"));
-        Self { _dir: dir, binary, environment: sabotage.into_iter().chain(max_wait).collect() }
+        let switches = sabotage.into_iter().chain(max_wait);
+        let mut environment: Vec<_> =
+            switches.map(|(name, value)| (name, value.to_owned())).collect();
+        environment.extend_from_slice(&settings.environment);
+        Self { _dir: dir, binary, environment }
     }
 
     /// Builds `pgoutbox COMMAND -c FILE`, where `command` may consist of several words.
     fn command(&self, command: &str) -> Command {
         let mut process = self.binary.command(&command.split(' ').collect::<Vec<_>>());
-        process.envs(self.environment.iter().copied());
+        process.envs(self.environment.clone());
         process
     }
 }

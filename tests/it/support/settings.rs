@@ -23,7 +23,7 @@ pub(crate) struct Settings {
     pub(crate) sabotage: Option<&'static str>,
     /// Whether [`Settings::with_short_waits`] applies.
     pub(crate) has_short_waits: bool,
-    /// Additional environment variables for `pgoutbox run`.
+    /// Additional environment variables for the relay and its commands.
     pub(crate) environment: Vec<(&'static str, String)>,
 }
 
