@@ -69,7 +69,7 @@ check: ## Run shellcheck, rustfmt and clippy
 check-setup: ## Test the scripts that prepare a host
 	@dev/test-setup
 
-check-examples: ## Run the linters and type checkers on examples/
+check-examples: ## Run the linters and type checkers on examples/, and ruff on tests/
 	@dev/examples check
 
 check-web-ui: ## Run ESLint and tsc on the web UI's console scripts
