@@ -1,0 +1,120 @@
+//! Converts an event's headers to the attributes of its SQS or SNS message.
+//!
+//! A message can have ten attributes. SNS accepts more, but then discards the message for SQS subscriptions with raw delivery.
+//! Nine are for the event's own headers. The tenth is for those that the relay adds, which share it as a JSON object if
+//! necessary, so that an event that fits also fits as a resend or a dead letter.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use super::{Attribute, poison, valid_text};
+use crate::config::{AmazonConfig, AmazonService};
+use crate::primitives::failure::Failure;
+use crate::routing::{ORIGINAL_TARGET_HEADER, RESENT_HEADER, RouteIndex, RoutedEvent};
+use crate::sink::request::invalid_header;
+
+const MAX_ATTRIBUTES: usize = 10;
+
+/// The headers that a resend or a Cassandra sweep adds.
+const REPETITION_HEADERS: [&str; 3] = [RESENT_HEADER, "pgoutbox-late", "pgoutbox-sweep"];
+/// The headers that describe why an event became a dead letter.
+const DEAD_LETTER_HEADERS: [&str; 5] = [
+    "pgoutbox-reason",
+    "pgoutbox-code",
+    ORIGINAL_TARGET_HEADER,
+    "pgoutbox-lsn",
+    "pgoutbox-attempts",
+];
+
+/// The attribute that always combines the relay's headers in a dead letter.
+const DEAD_LETTER_ATTRIBUTE: &str = "pgoutbox-dead-letter";
+/// The attribute that combines the relay's headers in any other message, if they do not fit separately.
+const OVERFLOW_ATTRIBUTE: &str = "pgoutbox-headers";
+
+/// Returns the attributes of `event`. A NULL or empty header is left out, because the services cannot represent it.
+pub(super) fn from_headers(
+    event: &RoutedEvent,
+    service: AmazonService,
+) -> Result<Vec<Attribute<'_>>, Failure> {
+    let is_dead_letter = event.route == RouteIndex::DEAD_LETTER;
+    let mut attributes = Vec::new();
+    let mut relay_headers: Vec<(&str, &str)> = Vec::new();
+    for (name, value) in event.headers.iter() {
+        let Some(value) = value.filter(|it| !it.is_empty()) else { continue };
+        if !AmazonConfig::allows_header(name) {
+            return Err(invalid_header(name));
+        }
+        let is_from_relay = REPETITION_HEADERS.contains(&name)
+            || (is_dead_letter && DEAD_LETTER_HEADERS.contains(&name));
+        if is_from_relay
+            && relay_headers.iter().all(|(earlier_name, _)| *earlier_name != name)
+            && let Ok(text) = str::from_utf8(value)
+        {
+            relay_headers.push((name, text));
+        } else {
+            attributes.push(attribute(name, value, service));
+        }
+    }
+    if attributes.len() > AmazonConfig::MAX_HEADERS {
+        return Err(too_many_headers(attributes.len()));
+    }
+
+    if is_dead_letter {
+        attributes.push(combine(DEAD_LETTER_ATTRIBUTE, relay_headers, service));
+    } else if attributes.len() + relay_headers.len() > MAX_ATTRIBUTES {
+        attributes.push(combine(OVERFLOW_ATTRIBUTE, relay_headers, service));
+    } else {
+        for (name, text) in relay_headers {
+            attributes.push(attribute(name, text.as_bytes(), service));
+        }
+    }
+    check_distinct_names(&attributes)?;
+    Ok(attributes)
+}
+
+/// Builds a string attribute, or a binary one if the service would reject `bytes` as a string.
+fn attribute<'a>(name: &'a str, bytes: &'a [u8], service: AmazonService) -> Attribute<'a> {
+    let text = valid_text(bytes)
+        .filter(|text| service == AmazonService::Sqs || !text.contains(may_be_emoji));
+    let value = text.map_or_else(|| Cow::Owned(STANDARD.encode(bytes)), Cow::Borrowed);
+    Attribute { name, value, is_binary: text.is_none(), value_bytes: bytes.len() }
+}
+
+/// SNS rejects emoji in a string attribute, without defining them. This matches the blocks of pictographs, the selector that turns
+/// the preceding character into an emoji, and everything beyond Unicode's Basic Multilingual Plane.
+fn may_be_emoji(character: char) -> bool {
+    matches!(character, '\u{2300}'..='\u{23FF}' | '\u{25A0}'..='\u{27BF}' | '\u{2B00}'..='\u{2BFF}' | '\u{FE0F}' | '\u{10000}'..)
+}
+
+/// Builds one attribute whose value is a JSON object of the names and values in `headers`.
+fn combine(
+    name: &'static str,
+    headers: Vec<(&str, &str)>,
+    service: AmazonService,
+) -> Attribute<'static> {
+    let json = headers.into_iter().collect::<Value>().to_string();
+    let Attribute { value, is_binary, value_bytes, .. } = attribute(name, json.as_bytes(), service);
+    Attribute { name, value: Cow::Owned(value.into_owned()), is_binary, value_bytes }
+}
+
+/// Fails if a name is repeated, because the service would keep only one of its values.
+fn check_distinct_names(attributes: &[Attribute<'_>]) -> Result<(), Failure> {
+    for (index, Attribute { name, .. }) in attributes.iter().enumerate() {
+        if attributes.iter().take(index).any(|earlier| earlier.name == *name) {
+            return Err(poison(format!("header `{name}` occurs twice, which SQS and SNS forbid"))
+                .code("invalid_header")
+                .fix("change the route's `headers` or `headers_from`, or skip the event"));
+        }
+    }
+    Ok(())
+}
+
+fn too_many_headers(count: usize) -> Failure {
+    let limit = AmazonConfig::MAX_HEADERS;
+    poison(format!("the event has {count} headers, but a message for SQS or SNS has room for {limit}"))
+        .code("too_many_headers")
+        .fix("remove some of the route's `headers`, or replace its `headers_from` with one header for the whole column, or skip the event")
+}
