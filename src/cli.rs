@@ -67,7 +67,7 @@ Examples:
   pgoutbox run -c orders.yaml
   pgoutbox status -c orders.yaml --watch";
 
-/// Publish events from an outbox table in PostgreSQL or Cassandra to Kafka, RabbitMQ, NATS or HTTP, with at-least-once delivery
+/// Publish events from an outbox table in PostgreSQL or Cassandra to Kafka, RabbitMQ, NATS, SQS, SNS or HTTP, with at-least-once delivery
 #[derive(Debug, Parser)]
 #[command(name = "pgoutbox", version, after_help = EXAMPLES, arg_required_else_help = true)]
 struct Cli {

@@ -103,7 +103,7 @@ fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigE
         Some(kind) => {
             let problem = format!(
                 "is `{}`, but the import converts only `kafka` and `rabbitmq`: import with `--set sink.type=`, and replace the sink; \
-                 pgoutbox also has `nats` and `http`",
+                 pgoutbox also has `nats`, `sqs`, `sns` and `http`",
                 kind.value
             );
             return Err(kind.invalid(&problem));

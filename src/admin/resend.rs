@@ -20,7 +20,7 @@ use self::history::note_on_previous;
 use self::parked_key::ParkedKeyOutcome;
 use super::connection;
 use crate::admin::check::compacted_topics;
-use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig};
+use crate::config::{Config, PostgresConfig, SinkConfig, TargetConfig};
 use crate::outbox::OutboxEvent;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
@@ -54,7 +54,7 @@ pub struct ResendOptions {
     /// `since` and `until` limit the creation time. Each is a timestamp or an age, such as `2h`.
     pub since: Option<String>,
     pub until: Option<String>,
-    /// Redirects the events to this Kafka topic, NATS subject or HTTP path.
+    /// Redirects the events to this topic, queue, subject or path.
     pub topic: Option<String>,
     /// Redirects the events to this RabbitMQ exchange, optionally with another `routing_key`.
     pub exchange: Option<String>,
@@ -395,23 +395,26 @@ impl ResendOptions {
 }
 
 /// Checks that `name` is valid as the destination of a redirect. The stored request does not say whether it names a topic,
-/// a subject or a path, so the routes must have only one of these kinds.
+/// a queue, a subject or a path, so the routes must have only one of these kinds.
 fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
     let mut kinds = config.routes.iter().filter_map(|route| match route.target {
         TargetConfig::Topic { rules, .. } => Some(rules),
         TargetConfig::Exchange { .. } | TargetConfig::Nowhere => None,
     });
-    // `word` is the sink's term for a destination: `topic`, `subject` or `path`.
-    let Some(NameRules { word: kind_name, is_valid, .. }) = kinds.next() else { return Ok(()) };
-    if let Some(other) = kinds.find(|it| it.word != *kind_name) {
-        let message = format!(
-            "cannot redirect a resend: the routes have both {kind_name}s and {}s",
-            other.word
-        );
+    let Some(rules) = kinds.next() else { return Ok(()) };
+    let kind_name = rules.word;
+    // Each kind has one static instance of its rules. The word does not identify it, because Kafka and SNS both have topics.
+    if let Some(other) = kinds.find(|other| !std::ptr::eq(*other, rules)) {
+        let mixture = if other.word == kind_name {
+            format!("{kind_name}s in different kinds of sinks")
+        } else {
+            format!("both {kind_name}s and {}s", other.word)
+        };
+        let message = format!("cannot redirect a resend: the routes have {mixture}");
         return Err(Failure::configuration(message)
             .fix("omit the option to resend to the routed destinations"));
     }
-    if !is_valid(name) {
+    if !(rules.is_valid)(name) {
         return Err(Failure::configuration(format!("`{name}` is not a valid {kind_name} name")));
     }
     Ok(())

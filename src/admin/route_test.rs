@@ -161,7 +161,7 @@ fn message_fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Byte
     let sink = config.sinks.get(sink_index);
     let destination = match &event.destination {
         Destination::Topic(topic) => {
-            // Depending on the sink, the field is named `topic`, `subject` or `path`.
+            // Depending on the sink, the field is named `topic`, `queue`, `subject` or `path`.
             Vec::from_iter(sink.map(|(_, sink)| (sink.destination_word(), text(topic))))
         }
         Destination::Exchange { exchange, routing_key } => {
@@ -243,6 +243,8 @@ mod tests {
     fn subjects_and_paths_are_compared_under_their_own_names() {
         for (sink, key, template, name) in [
             ("nats: {servers: h}", "subject", "a.${id}", "a.7"),
+            #[cfg(feature = "aws")]
+            ("sqs: {}", "queue", "a-${id}", "a-7"),
             ("http: {url: 'http://h'}", "path", "/${id}", "/7"),
         ] {
             let source = "source: {postgres: {url: 'postgres://u@h/d', slot: s}}";

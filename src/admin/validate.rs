@@ -159,7 +159,7 @@ routes:
   - {sink: events, matches: {type: a}}  #: `match`
   - {sink: other, match: {type: b}, exchange: a}
   - {sink: task, match: {type: c}}  #: `tasks`
-  - {sink: tasks, queue: a}  #: `routing_key`
+  - {sink: tasks, routingkey: a}  #: `routing_key`
 on_halt: die  #: `exit`
 ",
         );

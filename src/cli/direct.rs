@@ -8,6 +8,7 @@
 //! | `mapping` | Turns the guessed roles of a table's columns into YAML settings and messages |
 //! | `table` | Chooses the outbox table, and works out the roles of its columns |
 //! | `file` | Renders the YAML configuration |
+//! | `sqs` | Splits a queue's URL into settings |
 //! | `sink` | Describes the sink that the options select |
 //! | `url` | Separates the password from a URL |
 //! | `summary` | Composes the messages that a trial prints when it starts to read, and when it ends |
@@ -15,6 +16,7 @@
 mod mapping;
 mod table;
 mod file;
+mod sqs;
 mod sink;
 mod url;
 mod summary;
@@ -49,20 +51,24 @@ use crate::report::finding::Finding;
 const COUNT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 // `requires = "direct"` names a clap argument group, and makes an option valid only with `run --url` or `init --example`.
+// The options in the group `direct_sink` exclude each other.
 /// The options of `run` and `init` that take the place of a configuration file's sink, table, slot and mode.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DirectArgs {
     /// Send events to this Kafka cluster, creating missing topics
-    #[arg(long, value_name = "HOST:PORT", requires = "direct", conflicts_with = "rabbitmq")]
+    #[arg(long, value_name = "HOST:PORT", requires = "direct", group = "direct_sink")]
     kafka: Option<String>,
     /// Send events to this RabbitMQ broker, creating missing exchanges with one queue each
-    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret)]
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, group = "direct_sink")]
     rabbitmq: Option<Secret>,
     /// Send events to this NATS server, creating the stream `OUTBOX` if it is missing
-    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, conflicts_with_all = ["kafka", "rabbitmq"])]
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, group = "direct_sink")]
     nats: Option<Secret>,
+    /// Send events to this existing Amazon SQS queue, given by its name or URL
+    #[arg(long, value_name = "QUEUE", requires = "direct", value_parser = parse_secret, group = "direct_sink")]
+    sqs: Option<Secret>,
     /// Post events to this URL
-    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, conflicts_with_all = ["kafka", "rabbitmq", "nats"])]
+    #[arg(long, value_name = "URL", requires = "direct", value_parser = parse_secret, group = "direct_sink")]
     webhook: Option<Secret>,
     /// Outbox table, as `schema.table` [default: detected from its name or columns]
     #[arg(long, value_name = "TABLE", requires = "direct")]

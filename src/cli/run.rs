@@ -38,7 +38,7 @@ SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in
 SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
 
 With `--url`, no configuration file is needed: events are printed as they are committed, or sent to the
-destination given by `--kafka`, `--rabbitmq`, `--nats` or `--webhook`. Without `--slot` and `--poll`, this updates
+destination given by an option such as `--kafka` or `--webhook`. Without `--slot` and `--poll`, this updates
 no row and stores no position. It reads a temporary slot, or queries the table if the role has only SELECT.
 
 Examples:

@@ -1,5 +1,5 @@
 //! Describes how each kind of sink names its destinations. Routing and the commands follow these rules, so they need
-//! no special cases for the kind of sink. Kafka's rules are here, and those of HTTP and NATS are with their settings.
+//! no special cases for the kind of sink. Kafka's rules are here, and those of the other sinks are with their settings.
 //!
 //! A route gives its destination as a *template*, such as `orders.${region}`, whose placeholders are filled from each row's columns.
 //! A [`Field`] is a value in the YAML file, with its location for error messages.
@@ -11,7 +11,7 @@ use super::{ConfigError, TemplateText, is_legal_topic_name, target};
 /// Returns `None` if the value is not allowed at that position.
 pub type Escape = fn(before: &[u8], value: &[u8]) -> Option<String>;
 
-/// The rules for a destination that is a single name: a Kafka topic, a NATS subject or an HTTP path. RabbitMQ has no
+/// The rules for a destination that is a single name, such as a Kafka topic, an SQS queue or an HTTP path. RabbitMQ has no
 /// such rules, because its destination is an exchange with a routing key.
 #[derive(Debug)]
 pub struct NameRules {
@@ -23,13 +23,23 @@ pub struct NameRules {
     pub is_valid: fn(&str) -> bool,
     /// Escapes column values. With `None`, they are inserted unchanged.
     pub escape: Option<Escape>,
-    /// Whether messages have a key and a partition.
+    /// Whether messages have a key.
     pub has_key: bool,
-    /// The template for a route that names no destination. With `None`, the default of the source database applies,
-    /// such as `outbox.event.${aggregate_type}`.
-    pub(super) default: Option<&'static str>,
+    /// Whether a destination has partitions, as only a Kafka topic does.
+    pub has_partitions: bool,
+    pub(super) default: DefaultName,
     /// Parses and validates the destination template of a route.
     pub(super) read: fn(&Field<'_>) -> Result<TemplateText, ConfigError>,
+}
+
+/// The destination of a route that names none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DefaultName {
+    /// The default of the source database applies, such as `outbox.event.${aggregate_type}`.
+    OfSource,
+    Template(&'static str),
+    /// There is no default, so each route must name its destination.
+    Required,
 }
 
 /// The rules for Kafka topics, which the `stdout` sink also uses.
@@ -39,7 +49,8 @@ pub(super) static TOPIC_RULES: NameRules = NameRules {
     is_valid: |name| is_legal_topic_name(name.as_bytes()),
     escape: None,
     has_key: true,
-    default: None,
+    has_partitions: true,
+    default: DefaultName::OfSource,
     read: |field| {
         let template = target::parse_destination_name(field)?;
         template.check_topic()?;

@@ -6,6 +6,10 @@
 
 mod route;
 
+#[cfg(test)]
+#[cfg(feature = "aws")]
+mod tests;
+
 use std::time::Duration;
 
 use super::addressing::DefaultName;
@@ -83,6 +87,11 @@ static SNS_TOPIC_RULES: NameRules = NameRules {
 impl AmazonConfig {
     /// The maximum number of an event's own headers. A message can have ten attributes, and the relay needs one for resends and dead letters.
     pub const MAX_HEADERS: usize = 9;
+
+    /// Whether the queue or topic `name` keeps the order of each message group, and discards duplicates.
+    pub fn is_fifo(name: &str) -> bool {
+        name.ends_with(FIFO_SUFFIX)
+    }
 
     /// Whether both services accept `name` for a message attribute.
     pub fn allows_header(name: &str) -> bool {
@@ -176,5 +185,6 @@ fn is_valid_name(name: &str, max_bytes: usize) -> bool {
 
 /// Whether `text` is one or more letters, digits, `_` and `-`.
 fn is_word(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+    !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }

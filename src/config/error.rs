@@ -18,13 +18,8 @@ const MIN_PREFIX_BYTES: usize = 3;
 const MIN_TYPO_SIMILARITY: f64 = 0.7;
 
 /// Pairs of a key that other tools use, in [`normalized`] form, and the pgoutbox key to suggest for it.
-const SYNONYMS: [(&str, &str); 5] = [
-    ("bootstrapservers", "brokers"),
-    ("servers", "brokers"),
-    ("queue", "routing_key"),
-    ("dsn", "url"),
-    ("uri", "url"),
-];
+const SYNONYMS: [(&str, &str); 4] =
+    [("bootstrapservers", "brokers"), ("servers", "brokers"), ("dsn", "url"), ("uri", "url")];
 
 /// One mistake in a configuration: `pgoutbox.yaml:7:5: unknown key `slotname`, did you mean `slot`?`.
 ///

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
 
+use super::addressing::DefaultName;
 use super::alerts::parse_endpoint_settings;
 use super::field::Field;
 use super::percent::percent_encode;
@@ -70,7 +71,8 @@ pub(super) static PATH_RULES: NameRules = NameRules {
     is_valid: is_valid_path,
     escape: Some(escape_path_value),
     has_key: false,
-    default: Some("/"),
+    has_partitions: false,
+    default: DefaultName::Template("/"),
     read: parse_path_template,
 };
 

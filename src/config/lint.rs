@@ -108,7 +108,7 @@ pub(super) fn looks_like_column(text: &str) -> bool {
 fn templates_by_setting(route: &RouteConfig) -> impl Iterator<Item = (String, &TemplateText)> {
     let target = match &route.target {
         TargetConfig::Topic { topic, key, rules } => {
-            // The setting is `topic`, `subject` or `path`, depending on the sink.
+            // The setting is `topic`, `queue`, `subject` or `path`, depending on the sink.
             let destination_setting = rules.word;
             vec![(destination_setting, Some(topic)), ("key", key.as_ref())]
         }

@@ -10,6 +10,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::addressing::DefaultName;
 use super::field::{Field, Fields, KIB, PIB};
 use super::password::{parse_password, parse_secret_and_path};
 use super::tls::tls_files;
@@ -70,8 +71,9 @@ pub(super) static SUBJECT_RULES: NameRules = NameRules {
     // Column values are inserted unchanged.
     escape: None,
     has_key: false,
+    has_partitions: false,
     // A route without a subject gets the default destination for its database, such as `outbox.event.${aggregate_type}`.
-    default: None,
+    default: DefaultName::OfSource,
     // This parses a route's `subject`, and checks its literal text with `is_valid`.
     read: |field| {
         let template = target::parse_destination_name(field)?;

@@ -160,9 +160,9 @@ pub(super) fn parse_avro(
     })?;
     let registry = parse_registry(&fields)?;
     // `topic` is the template of the Kafka topic, or `None` for another kind of destination. `TargetConfig::Topic` also represents HTTP
-    // paths and NATS subjects, which are told apart by having no message key.
+    // paths and the like, which are told apart by having no partitions.
     let topic = match target {
-        TargetConfig::Topic { topic, rules, .. } if rules.has_key => Some(topic),
+        TargetConfig::Topic { topic, rules, .. } if rules.has_partitions => Some(topic),
         _ => None,
     };
     let (framing, id_type) = parse_framing(&fields, registry.as_ref())?;
@@ -184,7 +184,9 @@ pub(super) fn parse_avro(
         // Depending on the registry, the sink and the framing, one of these optional settings is required. Each arm gives the name of
         // that setting, and the end of the error message to show if it is missing.
         let required_setting = match (&registry, part) {
-            (Some(_), _) if topic.is_none() => Some(("subject", "because this sink has no topics")),
+            (Some(_), _) if topic.is_none() => {
+                Some(("subject", "because this sink has no Kafka topics"))
+            }
             (Some(_), RecordPart::Key) => {
                 Some(("version", "because a new version can move keys to other partitions"))
             }

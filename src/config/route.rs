@@ -8,6 +8,8 @@
 //! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text, and `need`
 //! fails if its key is missing. `column_template` reads a column's name as the template `${name}`.
 
+use super::addressing::DefaultName;
+use super::amazon;
 use super::condition::parse_conditions;
 use super::field::{Field, Fields};
 use super::message::{self, MessageConfig};
@@ -37,6 +39,8 @@ pub(super) struct RouteDefaults {
     headers: [(&'static str, &'static str); 2],
     /// The column that holds additional headers, if there is one by default.
     headers_from: Option<&'static str>,
+    /// The number of headers that the source adds to a late row that a sweep has found.
+    sweep_headers: usize,
 }
 
 /// The defaults for PostgreSQL, which follow Debezium's outbox `EventRouter`.
@@ -44,12 +48,15 @@ pub(super) const POSTGRES_DEFAULTS: RouteDefaults = RouteDefaults {
     destination: "outbox.event.${aggregate_type}",
     headers: [("id", "${id}"), ("eventType", "${event_type}")],
     headers_from: None,
+    sweep_headers: 0,
 };
 
 pub(super) const CASSANDRA_DEFAULTS: RouteDefaults = RouteDefaults {
     destination: "${aggregate_type}",
     headers: [("id", "${id}"), ("payload_version", "${payload_version}")],
     headers_from: Some("headers"),
+    // These are `pgoutbox-late` and `pgoutbox-sweep`.
+    sweep_headers: 2,
 };
 
 /// The YAML keys of a route, other than `match`, `drop`, `sink`, [`DESTINATION_KEYS`] and [`message::KEYS`].
@@ -214,12 +221,24 @@ impl RouteConfig {
 }
 
 /// Parses `routes` from the top level of the file. With a single sink, the key is optional, and defaults to one route
-/// that has only default settings.
+/// that has only default settings, provided that the sink has a default destination.
 pub(super) fn parse_routes(
     root: &Fields<'_>,
     sinks: &[DeclaredSink],
     defaults: &RouteDefaults,
 ) -> Result<Vec<RouteConfig>, ConfigError> {
+    if let [(name, Some(sink))] = sinks
+        && let Some(rules) = sink.name_rules()
+        && rules.default == DefaultName::Required
+        && root.get("routes").is_none()
+    {
+        let word = rules.word;
+        let message = format!(
+            "`routes` is missing: sink `{name}` needs a {word}, as in `routes: [{{{word}: events.fifo}}]`"
+        );
+        return Err(ConfigError::invalid(root.field.location, message));
+    }
+
     match sinks {
         [_] => root.read_or("routes", "[{}]", |field| parse_route_list(field, sinks, defaults)),
         _ => match root.get("routes") {
@@ -307,7 +326,7 @@ fn parse_route(
         );
     }
 
-    Ok(RouteConfig {
+    let route = RouteConfig {
         matches,
         sink,
         refused: parse_rejection_policy(&fields, sink_name, &target)?,
@@ -328,7 +347,11 @@ fn parse_route(
         avro,
         json_schema: fields.read("json_schema", parse_json_schema)?,
         trace_context: fields.read("trace_context", parse_trace_context)?,
-    })
+    };
+    if let SinkConfig::Amazon(settings) = sink_config {
+        amazon::check_route(&fields, &route, sink_name, settings, defaults.sweep_headers)?;
+    }
+    Ok(route)
 }
 
 /// Parses a column name or `{column: NAME, optional: true}`. For an optional column, the template's location is cleared, so that

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::addressing::TOPIC_RULES;
+use super::amazon::parse_amazon;
 use super::command::parse_secret_command;
 use super::create::parse_create_topics;
 use super::field::Field;
@@ -22,8 +23,9 @@ use super::nats::{SUBJECT_RULES, parse_nats};
 use super::password::parse_secret_and_path;
 use super::rabbitmq::parse_rabbitmq;
 use super::{
-    AmqpUrl, CloudEventsBinding, ConfigError, CreateTopics, HttpSinkConfig, KafkaTokens, NameRules,
-    NatsConfig, RabbitMqConfig, Secret, is_plain_name, kafka_token,
+    AmazonConfig, AmazonService, AmqpUrl, CloudEventsBinding, ConfigError, CreateTopics,
+    HttpSinkConfig, KafkaTokens, NameRules, NatsConfig, RabbitMqConfig, Secret, TemplateText,
+    is_plain_name, kafka_token,
 };
 
 /// The relay indexes its sinks by a `u8`.
@@ -33,8 +35,23 @@ const MAX_SINKS: usize = 255;
 const MAX_PRODUCERS: usize = 64;
 
 /// The keys of a route that name its destination, for all kinds of sinks.
-pub(super) const DESTINATION_KEYS: [&str; 5] =
-    ["topic", "exchange", "routing_key", "subject", "path"];
+pub(super) const DESTINATION_KEYS: [&str; 6] =
+    ["topic", "exchange", "routing_key", "subject", "path", "queue"];
+
+type SinkParser = fn(&Field<'_>) -> Result<SinkConfig, ConfigError>;
+
+/// The YAML key of each kind of sink, and the parser of its settings.
+const SINK_KINDS: &[(&str, SinkParser)] = &[
+    ("kafka", |field| parse_kafka(field).map(SinkConfig::Kafka)),
+    ("rabbitmq", |field| parse_rabbitmq(field).map(SinkConfig::RabbitMq)),
+    ("http", |field| parse_http_sink(field).map(Box::new).map(SinkConfig::Http)),
+    ("nats", |field| parse_nats(field).map(SinkConfig::Nats)),
+    ("sqs", |field| parse_amazon(field, AmazonService::Sqs).map(SinkConfig::Amazon)),
+    ("sns", |field| parse_amazon(field, AmazonService::Sns).map(SinkConfig::Amazon)),
+    // These sinks have no settings, so any key is an error.
+    ("stdout", |field| field.map_with_keys(&[]).map(|_| SinkConfig::Stdout)),
+    ("null", |field| field.map_with_keys(&[]).map(|_| SinkConfig::Null)),
+];
 
 #[derive(Clone, Debug)]
 pub enum SinkConfig {
@@ -78,6 +95,10 @@ impl SinkConfig {
             Self::RabbitMq(_) => "rabbitmq",
             Self::Http(_) => "http",
             Self::Nats(_) => "nats",
+            Self::Amazon(amazon) => match amazon.service {
+                AmazonService::Sqs => "aws_sqs",
+                AmazonService::Sns => "aws.sns",
+            },
             Self::Stdout | Self::Null => "stdout",
         }
     }
@@ -90,10 +111,11 @@ impl SinkConfig {
             Self::RabbitMq(_) => None,
             Self::Http(_) => Some(&PATH_RULES),
             Self::Nats(_) => Some(&SUBJECT_RULES),
+            Self::Amazon(amazon) => Some(amazon.service.name_rules()),
         }
     }
 
-    /// Returns the sink's term for a destination: `topic`, `exchange`, `path` or `subject`.
+    /// Returns the sink's term for a destination, such as `topic` or `exchange`.
     pub fn destination_word(&self) -> &'static str {
         self.name_rules().map_or("exchange", |rules| rules.word)
     }
@@ -108,6 +130,17 @@ impl SinkConfig {
             Self::RabbitMq(_) => CloudEventsBinding { prefix: "cloudEvents_", ..kafka },
             Self::Http(_) => http,
             Self::Nats(_) => CloudEventsBinding { content_type: "ce-datacontenttype", ..http },
+            // CloudEvents has no binding for SQS or SNS. Kafka's header names are valid attribute names.
+            Self::Amazon(_) => kafka,
+        }
+    }
+
+    /// Whether a destination that the template `name` yields may keep order, but only among its own messages with the same key.
+    pub fn orders_by_message_key(&self, name: &TemplateText) -> bool {
+        match self {
+            Self::Kafka(_) => true,
+            Self::Amazon(_) => name.literal().is_none_or(|name| AmazonConfig::is_fifo(&name)),
+            Self::RabbitMq(_) | Self::Http(_) | Self::Nats(_) | Self::Stdout | Self::Null => false,
         }
     }
 
@@ -116,6 +149,7 @@ impl SinkConfig {
         match self {
             Self::Http(_) => HttpSinkConfig::event_header(name).is_some(),
             Self::Nats(_) => NatsConfig::allows_header(name),
+            Self::Amazon(_) => AmazonConfig::allows_header(name),
             Self::Kafka(_) | Self::RabbitMq(_) | Self::Stdout | Self::Null => true,
         }
     }
@@ -124,12 +158,13 @@ impl SinkConfig {
     #[cfg(feature = "cassandra")]
     pub(super) fn deduplicates(&self) -> bool {
         match self {
-            Self::Http(_) | Self::Nats(_) => true,
+            Self::Http(_) | Self::Nats(_) | Self::Amazon(_) => true,
             Self::Kafka(_) | Self::RabbitMq(_) | Self::Stdout | Self::Null => false,
         }
     }
 
-    /// The addresses of the servers that the sink connects to, without credentials.
+    /// The addresses of the servers that the sink connects to, without credentials. Their hashes are stored, so their format
+    /// must never change.
     pub fn server_addresses(&self) -> BTreeSet<String> {
         match self {
             Self::Kafka(kafka) => kafka.brokers.iter().cloned().collect(),
@@ -139,6 +174,7 @@ impl SinkConfig {
             }
             Self::Http(http) => BTreeSet::from([http.endpoint.address.clone()]),
             Self::Nats(nats) => nats.servers.iter().cloned().collect(),
+            Self::Amazon(amazon) => BTreeSet::from([amazon.address()]),
             Self::Stdout | Self::Null => BTreeSet::new(),
         }
     }
@@ -163,11 +199,11 @@ impl SinkConfig {
                 });
                 own_servers.eq(other_servers)
             }
-            Self::Http(a) => {
-                matches!(other, Self::Http(b) if a.endpoint.address == b.endpoint.address)
-            }
-            Self::Nats(a) => matches!(other, Self::Nats(b) if a.servers == b.servers),
             Self::Stdout | Self::Null => false,
+            _ => {
+                self.messaging_system() == other.messaging_system()
+                    && self.server_addresses() == other.server_addresses()
+            }
         }
     }
 
@@ -181,10 +217,7 @@ impl SinkConfig {
     /// Whether the sink requires a persistent slot. With a temporary one, the events that are written while the relay
     /// is down would never be delivered.
     fn needs_slot(&self) -> bool {
-        match self {
-            Self::Kafka(_) | Self::RabbitMq(_) | Self::Http(_) | Self::Nats(_) => true,
-            Self::Stdout | Self::Null => false,
-        }
+        !matches!(self, Self::Stdout | Self::Null)
     }
 
     /// Returns the certificate and key files that the sink's client reads only once, so that a change needs a reload.
@@ -205,7 +238,9 @@ impl SinkConfig {
                 files.extend(tls.ca_file);
                 files
             }
-            Self::RabbitMq(_) | Self::Nats(_) | Self::Stdout | Self::Null => Vec::new(),
+            Self::RabbitMq(_) | Self::Nats(_) | Self::Amazon(_) | Self::Stdout | Self::Null => {
+                Vec::new()
+            }
         }
     }
 }
@@ -245,21 +280,18 @@ pub(super) fn parse_sinks(
 
 /// Parses one sink, which is a map whose only key is the kind of sink.
 fn parse_sink(field: &Field<'_>) -> Result<SinkConfig, ConfigError> {
-    field.map_with_keys(&["kafka", "rabbitmq", "http", "nats", "stdout", "null"])?;
+    let mut kinds: Vec<&str> = SINK_KINDS.iter().map(|(kind, _)| *kind).collect();
+    field.map_with_keys(&kinds)?;
     let [(kind, settings)] = *field.map_entries()? else {
-        return Err(field.invalid(
-            "must be one of `kafka: …`, `rabbitmq: …`, `http: …`, `nats: …` and `stdout: {}`",
-        ));
+        // The sink that discards its events is never suggested.
+        kinds.retain(|kind| *kind != "null");
+        return Err(
+            field.invalid(&format!("must have exactly one of the keys `{}`", kinds.join("`, `")))
+        );
     };
-    match kind {
-        "kafka" => parse_kafka(settings).map(SinkConfig::Kafka),
-        "rabbitmq" => parse_rabbitmq(settings).map(SinkConfig::RabbitMq),
-        "http" => parse_http_sink(settings).map(|it| SinkConfig::Http(it.into())),
-        "nats" => parse_nats(settings).map(SinkConfig::Nats),
-        // These sinks have no settings, so any key is an error.
-        "stdout" => settings.map_with_keys(&[]).map(|_| SinkConfig::Stdout),
-        "null" => settings.map_with_keys(&[]).map(|_| SinkConfig::Null),
-        _ => Err(field.invalid("has an unknown type")),
+    match SINK_KINDS.iter().find(|(known, _)| *known == kind) {
+        Some((_, parse_settings)) => parse_settings(settings),
+        None => Err(field.invalid("has an unknown type")),
     }
 }
 

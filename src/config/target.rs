@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use super::TemplatePart;
+use super::addressing::DefaultName;
 use super::field::{Field, Fields};
 use super::sink::DESTINATION_KEYS;
 use super::{ConfigError, NameRules, Rename, SinkConfig, TemplateText};
@@ -18,7 +19,7 @@ use super::{ConfigError, NameRules, Rename, SinkConfig, TemplateText};
 /// Where a route sends events within its sink.
 #[derive(Clone, Debug)]
 pub enum TargetConfig {
-    /// A destination with one name: a Kafka topic, a NATS subject or an HTTP path. `key` is the template of the
+    /// A destination with one name, such as a Kafka topic, an SQS queue or an HTTP path. `key` is the template of the
     /// message key, if messages have one, and `rules` says which destination names the sink accepts.
     Topic { topic: TemplateText, key: Option<TemplateText>, rules: &'static NameRules },
     /// A RabbitMQ exchange and routing key. The empty exchange name selects the default exchange.
@@ -107,20 +108,26 @@ pub(super) fn parse_target(
 ) -> Result<TargetConfig, ConfigError> {
     match sink.name_rules() {
         Some(rules) => {
-            // This is `topic`, `subject` or `path`.
+            // This is `topic`, `queue`, `subject` or `path`.
             let destination_setting = rules.word;
-            // `has_key` says whether the sink's messages have a key and a partition, as Kafka's do.
+            let mut main_keys = vec![destination_setting];
             if rules.has_key {
-                reject_keys_of_other_sinks(
-                    fields,
-                    sink_name,
-                    &[destination_setting, "key"],
-                    &["partition"],
-                )?;
-            } else {
-                reject_keys_of_other_sinks(fields, sink_name, &[destination_setting], &[])?;
+                main_keys.push("key");
             }
-            let default_topic = rules.default.unwrap_or(default_destination);
+            let optional_keys: &[&str] = if rules.has_partitions { &["partition"] } else { &[] };
+            reject_keys_of_other_sinks(fields, sink_name, &main_keys, optional_keys)?;
+
+            let default_topic = match rules.default {
+                DefaultName::OfSource => default_destination,
+                DefaultName::Template(template) => template,
+                // If the route's own name is invalid, `config validate` continues with this dummy value.
+                DefaultName::Required if fields.get(destination_setting).is_some() => "unset",
+                DefaultName::Required => {
+                    return Err(fields.field.invalid(&format!(
+                        "needs `{destination_setting}`, because sink `{sink_name}` has no default"
+                    )));
+                }
+            };
             let parse_destination = rules.read;
             let topic = fields.read_or(destination_setting, default_topic, parse_destination)?;
             let key = if rules.has_key {

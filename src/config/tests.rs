@@ -259,6 +259,8 @@ fn common_mistakes_are_reported_with_their_location_and_a_correction() {
     tests/wrong/placeholder_in_braces.yaml:9:41: not valid YAML: while parsing a flow mapping, did not find expected ',' or '}' (inside `[…]` and `{…}`, put `"…"` around `${…}`)
     tests/wrong/policy.yaml:6:43: `source.postgres.tables[0].on_update` must be `ignore`, `warn` or `halt`
     tests/wrong/property_of_the_relay.yaml:9:20: `acks` cannot be set: all in-sync replicas must acknowledge an event
+    tests/wrong/queue_for_rabbitmq.yaml:9:5: `queue` does not apply to sink `tasks`, which takes `exchange` and `routing_key`
+    tests/wrong/queue_missing.yaml:1:1: `routes` is missing: sink `tasks` needs a queue, as in `routes: [{queue: events.fifo}]`
     tests/wrong/refused.yaml:9:14: unknown value of `routes[0].refused` `parked`, did you mean `park`?
     tests/wrong/refused_with_dead_letter.yaml:10:5: `dead_letter` conflicts with `refused: drop`: remove one of them
     tests/wrong/retention_with_policy.yaml:8:9: `retention` deletes rows, so `on_delete` must be `ignore`
@@ -435,7 +437,7 @@ fn an_invalid_file_gets_one_error_with_its_location() {
         ),
         (
             config_text(SLOT_LINE, "sinks: {a: {}}\n"),
-            "5:12: `sinks.a` must be one of `kafka: …`, `rabbitmq: …`, `http: …`, `nats: …` and `stdout: {}`",
+            "5:12: `sinks.a` must have exactly one of the keys `kafka`, `rabbitmq`, `http`, `nats`, `sqs`, `sns`, `stdout`",
         ),
         (
             config_text(SLOT_LINE, "sinks: {a: {kafkaa: {}}}\n"),

@@ -26,7 +26,7 @@ impl RouteIndex {
 /// Where an event goes within its sink.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Destination {
-    /// A Kafka topic, NATS subject or HTTP path, which is valid under its sink's [`NameRules`](crate::config::NameRules).
+    /// A topic, SQS queue, NATS subject or HTTP path, which is valid under its sink's [`NameRules`](crate::config::NameRules).
     Topic(Arc<str>),
     /// A RabbitMQ exchange (the empty name is the default exchange) and the routing key for it, each
     /// of at most 255 bytes.

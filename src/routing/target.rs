@@ -1,5 +1,5 @@
 //! Computes an event's destination and message key from its route's *target*, which has the templates for a topic and a
-//! key, or for a RabbitMQ exchange and a routing key. A NATS subject or an HTTP path also counts as a topic here.
+//! key, or for a RabbitMQ exchange and a routing key. An SQS queue, a NATS subject or an HTTP path also counts as a topic here.
 //!
 //! A name that depends on the row is validated and then cached, so that the events of a destination share one allocation.
 
@@ -83,7 +83,7 @@ impl Target {
 /// What a name is used for, which determines the rules that it must follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NameKind {
-    /// A Kafka topic, a NATS subject or an HTTP path, with its sink's rules for validating and escaping such names.
+    /// A topic, an SQS queue, a NATS subject or an HTTP path, with its sink's rules for validating and escaping such names.
     Topic(&'static NameRules),
     Exchange,
     RoutingKey,

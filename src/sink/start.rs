@@ -43,7 +43,7 @@ pub async fn start(
     let is_probe = mode == StartMode::Probe;
     let needs_broker = mode != StartMode::ConnectInBackground;
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
-    // Only the HTTP and NATS sinks take this context.
+    // Only the sinks that build on `request` take this context.
     let context =
         SinkContext { relay: &config.name, is_polling, is_probe, needs_broker, mailbox, metrics };
     let mailbox = mailbox.clone();
@@ -99,6 +99,16 @@ pub async fn start(
         SinkConfig::Nats(_) => {
             return Err(Failure::configuration("this build has no NATS support")
                 .fix("build with `--features nats`"));
+        }
+        #[cfg(feature = "aws")]
+        SinkConfig::Amazon(amazon) => {
+            let destinations = literal_destinations(config, index);
+            return Box::pin(super::amazon::start(amazon, destinations, context)).await.map(boxed);
+        }
+        #[cfg(not(feature = "aws"))]
+        SinkConfig::Amazon(_) => {
+            return Err(Failure::configuration("this build has no SQS or SNS support")
+                .fix("build with `--features aws`"));
         }
         SinkConfig::Stdout => {
             mailbox.set_connected(true);

@@ -295,3 +295,27 @@ source: {postgres: {url: postgres://relay@db/shop, slot: example}}
 sinks:
   example:
     nats: {servers: "nats:4222", inbox_prefix: _relay, tls: {handshake_first: true}, create_stream: {max_bytes: 1GiB}}
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks:
+  example:
+    sqs:
+      aws_iam: {region: eu-west-1, role_arn: "arn:aws:iam::1:role/a", external_id: secret, session_name: relay}
+      account: "123456789012"
+      endpoint: http://127.0.0.1:2
+      timeout: 5s
+      concurrency: 10
+      body: base64
+routes: [{queue: {from: "${aggregate_type}", regex: "(.*)", replace: "$1"}, dead_letter: {queue: dead}}]
+---
+source: {postgres: {url: postgres://relay@db/shop, slot: example}}
+sinks:
+  example:
+    sns:
+      aws_iam: {region: eu-west-1, role_arn: "arn:aws:iam::1:role/a", external_id: secret, session_name: relay}
+      account: "123456789012"
+      endpoint: http://127.0.0.1:2
+      timeout: 5s
+      concurrency: 10
+      body: base64
+routes: [{topic: events.fifo}]

@@ -64,17 +64,18 @@ fn check_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
     single_route_warnings.chain(route_pair_warnings).collect()
 }
 
-/// Warns if the topic, the partition or the message key of a Kafka route can differ between the events of one key.
+/// Warns if the topic, the partition or the message key of a Kafka or FIFO route can differ between the events of one key.
 fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
-    let TargetConfig::Topic { topic, key: message_key, .. } = &route.config.target else {
+    let TargetConfig::Topic { topic, key: message_key, rules } = &route.config.target else {
         return Vec::new();
     };
-    if !route.is_kafka() {
+    if !route.orders_by_message_key() {
         return Vec::new();
     }
 
     let mut findings = Vec::new();
     let subject = format!("route {}", route.number);
+    let word = rules.word;
     // Events without an ordering key have no order to lose between topics. A placeholder that looks like an environment
     // variable, such as `${STAGE}`, gets a warning from another check.
     if let Some(name) = route.varying_placeholder(key, topic)
@@ -82,11 +83,11 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
         && !is_variable_name(name)
     {
         let message = format!(
-            "topic `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
-             events with the same key may go to several topics, with no ordering between them",
+            "{word} `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
+             events with the same key may go to several {word}s, with no ordering between them",
             show_template(topic)
         );
-        let mut fix = format!("remove `${{{name}}}` from `topic`");
+        let mut fix = format!("remove `${{{name}}}` from `{word}`");
         // This is the `order_by` setting that would add `name` to the key, provided that `name` is a column.
         if let Some(order_by) = key.order_by_with(name) {
             fix.push_str(&format!(
@@ -114,9 +115,10 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
     } else if let Some(message_key) = message_key
         && let Some(name) = route.varying_placeholder(key, message_key)
     {
+        let groups = if rules.has_partitions { "partitions" } else { "message groups" };
         let message = format!(
             "the message key `{}` depends on `{name}`, which is not part of the ordering key \
-             ({key}): events with the same ordering key may go to several partitions, with no \
+             ({key}): events with the same ordering key may go to several {groups}, with no \
              ordering between them",
             show_template(message_key)
         );

@@ -238,7 +238,7 @@ fn an_invalid_connector_gets_one_error_with_its_location() {
     c.json:5:58: unknown placement in `transforms.outbox.table.fields.additional.placement`: `headr`, did you mean `header`?
     c.json:5:58: `transforms.outbox.table.fields.additional.placement` must list entries such as `type:header:eventType`, not `type`
     c.json:5:25: `table.include.list` has `outbox`, which cannot be converted to names such as `public.outbox`: list the names with `--set table.include.list=…`
-    c.json:5:16: `sink.type` is `kinesis`, but the import converts only `kafka` and `rabbitmq`: import with `--set sink.type=`, and replace the sink; pgoutbox also has `nats` and `http`
+    c.json:5:16: `sink.type` is `kinesis`, but the import converts only `kafka` and `rabbitmq`: import with `--set sink.type=`, and replace the sink; pgoutbox also has `nats`, `sqs`, `sns` and `http`
     c.json:5:39: `producer.override.sasl.mechanism` is `GSSAPI`: pgoutbox supports PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, AWS_MSK_IAM
     ");
 }

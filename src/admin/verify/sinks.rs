@@ -19,7 +19,7 @@ pub(super) async fn connect_topic_readers(
     }
     if logs.is_empty() {
         return Err(Failure::configuration(
-            "`verify` requires a Kafka sink: it cannot read back from RabbitMQ, NATS or a webhook",
+            "`verify` requires a Kafka sink: it cannot read back from any other kind",
         ));
     }
     Ok(logs)

@@ -35,7 +35,7 @@ pub(super) fn route(guess: &Guess, sink: &CommandLineSink) -> Mapping {
             // This writes a template such as `${aggregate_id}`.
             Some(key) => route.set("key", format!("${{{key}}}")),
             None => {
-                let note = "Without a key, Kafka spreads events over partitions and does not keep their order.";
+                let note = "Without a key, the broker does not keep the order of events.";
                 route.set_with_comments(vec![note.to_owned()], "key", Node::Null);
             }
         }

@@ -1,9 +1,10 @@
-//! Describes the sink that `--kafka`, `--rabbitmq`, `--nats` or `--webhook` selects for a trial or `init --example`.
+//! Describes the sink that an option such as `--kafka` selects for a trial or `init --example`.
 //!
 //! The sink can be rendered as YAML settings, or as an option of a printed command. In both, an environment variable takes
 //! the place of its secret.
 
 use super::DirectArgs;
+use super::sqs::SqsQueue;
 use super::url::RedactedUrl;
 use crate::admin::import::yaml::Mapping;
 use crate::config::Secret;
@@ -15,11 +16,12 @@ const NATS_SUBJECT_PREFIX: &str = "outbox.event.";
 /// The environment variable for a webhook's URL, all of which is treated as a secret.
 const WEBHOOK_VARIABLE: &str = "WEBHOOK_URL";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum SinkOption {
     Kafka,
     RabbitMq,
     Nats,
+    Sqs(SqsQueue),
     Webhook,
 }
 
@@ -65,6 +67,9 @@ impl CommandLineSink {
                     .fix("use a configuration file; see docs/nats.md"));
             }
             Some(Self::new(SinkOption::Nats, url.expose()))
+        } else if let Some(name_or_url) = &options.sqs {
+            let queue = SqsQueue::parse(name_or_url.expose())?;
+            Some(Self::new(SinkOption::Sqs(queue), name_or_url.expose()))
         } else if let Some(url) = &options.webhook {
             Some(Self {
                 secret: Some((WEBHOOK_VARIABLE, url.clone())),
@@ -76,25 +81,26 @@ impl CommandLineSink {
     }
 
     pub(super) fn has_message_keys(&self) -> bool {
-        self.option == SinkOption::Kafka
+        matches!(self.option, SinkOption::Kafka | SinkOption::Sqs(_))
     }
 
-    /// Names the kinds of objects that the sink creates in its broker if they are missing. A webhook has none.
+    /// Names the kinds of objects that the sink creates in its broker if they are missing, or `None` if it creates nothing.
     pub(super) fn created_objects(&self) -> Option<&'static str> {
-        match self.option {
+        match &self.option {
             SinkOption::Kafka => Some("topics"),
             SinkOption::RabbitMq => Some("exchanges and queues"),
             SinkOption::Nats => Some("streams"),
-            SinkOption::Webhook => None,
+            SinkOption::Sqs(_) | SinkOption::Webhook => None,
         }
     }
 
     /// Returns the option and value that select this sink, quoted for a shell.
     pub(super) fn argument(&self) -> String {
-        let flag = match self.option {
+        let flag = match &self.option {
             SinkOption::Kafka => "--kafka",
             SinkOption::RabbitMq => "--rabbitmq",
             SinkOption::Nats => "--nats",
+            SinkOption::Sqs(_) => "--sqs",
             SinkOption::Webhook => return format!("--webhook \"${WEBHOOK_VARIABLE}\""),
         };
         shell::command([flag, &self.address])
@@ -102,13 +108,14 @@ impl CommandLineSink {
 
     /// Returns a route that has only its destination, which is this sink's equivalent of the Kafka topic `topic`.
     pub(super) fn destination(&self, topic: &str) -> Mapping {
-        match self.option {
+        match &self.option {
             SinkOption::Kafka => Mapping::of("topic", topic),
             SinkOption::RabbitMq => Mapping::of("exchange", topic),
             SinkOption::Nats => Mapping::of(
                 "subject",
                 format!("{NATS_SUBJECT_PREFIX}{}", topic.trim_start_matches(NATS_SUBJECT_PREFIX)),
             ),
+            SinkOption::Sqs(queue) => Mapping::of("queue", queue.name.as_str()),
             SinkOption::Webhook => Mapping::of("path", "/"),
         }
     }
@@ -118,7 +125,7 @@ impl CommandLineSink {
         let secret_reference =
             self.secret.as_ref().map(|(variable, _)| format!("${{env:{variable}}}"));
         // The result has the form `kind: {address_key: ADDRESS, create_key: create_options}`, with a comment above `create_key`.
-        let (kind, address_key, create_comment, create_key, create_options) = match self.option {
+        let (kind, address_key, create_comment, create_key, create_options) = match &self.option {
             SinkOption::Kafka => (
                 "kafka",
                 "brokers",
@@ -142,6 +149,7 @@ impl CommandLineSink {
                 "create_stream",
                 Mapping::default(),
             ),
+            SinkOption::Sqs(queue) => return Mapping::of("sqs", queue.settings()),
             SinkOption::Webhook => {
                 return Mapping::of(
                     "http",

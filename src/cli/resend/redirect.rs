@@ -24,8 +24,8 @@ const MAX_NAMED_DESTINATIONS: usize = 3;
         .requires("wanted"),
 )]
 pub(super) struct RedirectArgs {
-    /// Send every selected event to this topic, subject or path instead of its routed one
-    #[arg(long, value_name = "TOPIC", visible_aliases = ["to-subject", "to-path"], help_heading = HEADING)]
+    /// Send every selected event to this topic, queue, subject or path instead of its routed one
+    #[arg(long, value_name = "TOPIC", visible_aliases = ["to-queue", "to-subject", "to-path"], help_heading = HEADING)]
     to_topic: Option<String>,
     /// Send every selected event to this exchange instead of its routed one
     #[arg(long, value_name = "EXCHANGE", help_heading = HEADING)]

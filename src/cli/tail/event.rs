@@ -256,11 +256,12 @@ fn format_destination(
     if let Some(NameRules { word, has_key: false, .. }) = rules {
         return format!("{word} {}", event.destination.name());
     }
+    let word = rules.map_or("topic", |rules| rules.word);
     match (&event.destination, key) {
         (Destination::Topic(topic), Some(key)) => {
-            format!("topic {topic}, key {}", String::from_utf8_lossy(key))
+            format!("{word} {topic}, key {}", String::from_utf8_lossy(key))
         }
-        (Destination::Topic(topic), None) => format!("topic {topic}, no key"),
+        (Destination::Topic(topic), None) => format!("{word} {topic}, no key"),
         // This shows RabbitMQ's exchange and routing key. `label` omits an empty routing key.
         (exchange, _) => Destination::label(&exchange.name()).to_owned(),
     }

@@ -8,16 +8,14 @@
 use std::collections::BTreeMap;
 
 use super::key::{OrderingKey, ResolvedName};
-use crate::config::{
-    Config, MatchConfig, RouteConfig, SinkConfig, TargetConfig, TemplatePart, TemplateText,
-};
+use crate::config::{Config, MatchConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText};
 
 #[derive(Debug)]
 pub(super) struct TableRoute<'a> {
     /// The route's position in the configuration, starting at 1.
     pub(super) number: usize,
     pub(super) config: &'a RouteConfig,
-    /// The scope within which events stay in order: the index of the sink, and for Kafka the canonical template of the
+    /// The scope within which events stay in order: the index of the sink, and for Kafka and FIFO destinations the canonical template of the
     /// topic. Two routes have the same topic if these templates are equal.
     pub(super) destination: (usize, Option<String>),
     /// The first column outside the ordering key on which the route has a condition, so that it matches only some events of
@@ -63,7 +61,7 @@ impl<'a> TableRoute<'a> {
             }
         }
 
-        // A Kafka route's topic is filled in below, because rendering it needs the route's fixed values.
+        // The topic is filled in below, because rendering it needs the route's fixed values.
         let destination = (route.sink, None);
         let mut route = Self {
             number,
@@ -73,8 +71,9 @@ impl<'a> TableRoute<'a> {
             key_conditions,
             fixed_values,
         };
-        if let (TargetConfig::Topic { topic, .. }, Some((_, SinkConfig::Kafka(_)))) =
-            (&route.config.target, config.sinks.get(route.config.sink))
+        if let TargetConfig::Topic { topic, .. } = &route.config.target
+            && let Some((_, sink)) = config.sinks.get(route.config.sink)
+            && sink.orders_by_message_key(topic)
         {
             let canonical_topic = route.canonical_template(key, topic);
             route.destination = (route.config.sink, Some(canonical_topic));
@@ -82,10 +81,10 @@ impl<'a> TableRoute<'a> {
         Some(route)
     }
 
-    /// Whether the route sends its events to a Kafka topic.
-    pub(super) fn is_kafka(&self) -> bool {
-        let (_, kafka_topic) = &self.destination;
-        kafka_topic.is_some()
+    /// Whether the route sends its events to a Kafka topic, or to a queue or topic that may be FIFO.
+    pub(super) fn orders_by_message_key(&self) -> bool {
+        let (_, topic) = &self.destination;
+        topic.is_some()
     }
 
     /// Whether the route discards its events, which then have no order to lose.

@@ -56,6 +56,7 @@ fn address(sink: &SinkConfig) -> String {
         // The query string is dropped, because it can contain a token.
         SinkConfig::Http(http) => http.endpoint.url.expose().split('?').take(1).collect(),
         SinkConfig::Nats(nats) => nats.servers.join(","),
-        SinkConfig::Stdout | SinkConfig::Null => String::new(),
+        // The forms above differ from this one, and stay because their hashes are stored.
+        _ => Vec::from_iter(sink.server_addresses()).join(","),
     }
 }

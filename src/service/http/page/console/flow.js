@@ -8,7 +8,9 @@ import { sinkState } from "./summary.js";
 /** @import { Page, PathTraffic, Topology } from "./types.js" */
 
 /** @type {Record<string, string>} */
-const SINK_KINDS = { kafka: "Kafka", rabbitmq: "RabbitMQ", http: "HTTP", nats: "NATS", stdout: "standard output" };
+const SINK_KINDS = {
+  kafka: "Kafka", rabbitmq: "RabbitMQ", http: "HTTP", nats: "NATS", "aws_sqs": "SQS", "aws.sns": "SNS", stdout: "standard output",
+};
 
 /** @param {Page} page */
 export function displayFlow(page) {

@@ -1,0 +1,71 @@
+//! Rejects a route whose messages SQS and SNS cannot carry. Such a route fails when the file is loaded, instead of parking every event.
+//!
+//! The sink checks the limits that depend on the row, such as the size and the headers of `headers_from`.
+
+use crate::config::field::Fields;
+use crate::config::{AmazonConfig, BodyEncoding, CloudEventsMode, ConfigError, RouteConfig};
+use crate::schema::RecordPart;
+
+/// Checks `route`, which was parsed from `fields`. `sweep_headers` is the number of headers that a Cassandra source adds to a late row.
+pub(in crate::config) fn check_route(
+    fields: &Fields<'_>,
+    route: &RouteConfig,
+    sink_name: &str,
+    sink: &AmazonConfig,
+    sweep_headers: usize,
+) -> Result<(), ConfigError> {
+    if route.message.makes_tombstones {
+        let requirement = format!(
+            "must be `keep`, because sink `{sink_name}` cannot send a message without a body"
+        );
+        return Err(fields.need("empty_payload")?.invalid(&requirement));
+    }
+    if route.avro(RecordPart::Key).is_some() {
+        let requirement = format!(
+            "cannot have `key`, because sink `{sink_name}` uses the key only as the message group"
+        );
+        return Err(fields.need("avro")?.invalid(&requirement));
+    }
+    if sink.body == BodyEncoding::Text
+        && let Some(encoding) = fields.get("avro").or_else(|| fields.get("schema"))
+    {
+        let requirement =
+            format!("produces binary values: set `body: base64` in sink `{sink_name}`");
+        return Err(encoding.invalid(&requirement));
+    }
+
+    let header_count = fixed_header_count(route) + sweep_headers;
+    if header_count > AmazonConfig::MAX_HEADERS {
+        let mut requirement = format!("sends {header_count} headers");
+        if sweep_headers > 0 {
+            requirement += &format!(", including {sweep_headers} for late rows");
+        }
+        requirement += &format!(
+            ", but sink `{sink_name}` allows {}: remove some, or send them in the body as `extensions` \
+             of `cloudevents` with `mode: structured`",
+            AmazonConfig::MAX_HEADERS
+        );
+        return Err(fields.field.invalid(&requirement));
+    }
+    Ok(())
+}
+
+/// Counts the headers that the route's settings give to an event whose columns all have values.
+fn fixed_header_count(route: &RouteConfig) -> usize {
+    let mut count = route.headers.len();
+    if let Some(cloudevents) = &route.message.cloudevents {
+        count += match cloudevents.mode {
+            // `attributes` lacks the time and the content type.
+            CloudEventsMode::Headers(_) => cloudevents.attributes.len() + 2,
+            // Only the content type is a header.
+            CloudEventsMode::Value => 1,
+        };
+    }
+
+    // Every trace context has `traceparent`, whereas `tracestate` and `baggage` depend on the row.
+    let sets_traceparent = route.headers.iter().any(|(name, _)| name == "traceparent");
+    if route.trace_context.is_some() && !sets_traceparent {
+        count += 1;
+    }
+    count
+}

@@ -1,0 +1,7 @@
+source:
+  postgres:
+    url: postgres://relay@db/shop
+    slot: orders
+sinks:
+  tasks:
+    sqs: {}
