@@ -161,6 +161,10 @@ mod schemas;
 mod seen;
 #[path = "relay/shards.rs"]
 mod shards;
+#[path = "relay/sqs.rs"]
+mod sqs;
+#[path = "relay/sqs_mock.rs"]
+mod sqs_mock;
 #[path = "relay/steady.rs"]
 mod steady;
 #[path = "relay/tenants.rs"]
@@ -237,6 +241,7 @@ fn main() {
         memory::run_selected(&bench, &mut report).await;
         rabbitmq::run_selected(&bench, &mut report).await;
         requests::run_selected(&bench, &mut report).await;
+        sqs::run_selected(&bench, &mut report).await;
         parking::run_selected(&bench, &mut report).await;
         parked_key::run_selected(&bench, &mut report).await;
         parked_backlog::run_selected(&bench, &mut report).await;

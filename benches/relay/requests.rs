@@ -32,10 +32,31 @@ const DISTANCES: [(&str, u64); 2] = [("local", 0), ("remote", 5)];
 /// About how long a run should take if latency limits its rate.
 const TARGET_RUN_MS: u64 = 3000;
 
-struct RelayRun {
-    events_per_second: f64,
-    cpu_micros_per_event: f64,
-    peak_mib: f64,
+pub(crate) struct RelayRun {
+    pub(crate) events_per_second: f64,
+    pub(crate) cpu_micros_per_event: f64,
+    pub(crate) peak_mib: f64,
+}
+
+/// The receivers of one measurement. Each build gets its own, so that none finds a stream that another has already filled.
+struct Servers {
+    url: String,
+    nats: NatsServer,
+    _nginx: Nginx,
+    _delay: LatencyProxy,
+}
+
+impl Servers {
+    /// Starts the servers. `kind` is `http` or `nats`, and chooses the one that `url` leads to.
+    async fn start(kind: &str, round_trip_ms: u64) -> Self {
+        let nginx = Nginx::start("return 204;");
+        let extra_config = "";
+        let nats = NatsServer::start(extra_config);
+        let server_port = if kind == "http" { nginx.port } else { nats.port };
+        let delay = LatencyProxy::start(server_port, Duration::from_millis(round_trip_ms)).await;
+        let port = if round_trip_ms == 0 { server_port } else { delay.port };
+        Self { url: format!("{kind}://127.0.0.1:{port}"), nats, _nginx: nginx, _delay: delay }
+    }
 }
 
 pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
@@ -63,27 +84,25 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
             let mut bare_runs = Vec::new();
             let mut runs = Runs::empty();
             for _ in 0..bench.runs {
-                let nginx = Nginx::start("return 204;");
-                let extra_config = "";
-                let nats = NatsServer::start(extra_config);
-                let port = if kind == "http" { nginx.port } else { nats.port };
-                let delay = LatencyProxy::start(port, Duration::from_millis(round_trip_ms)).await;
-                let url = format!(
-                    "{kind}://127.0.0.1:{}",
-                    if round_trip_ms == 0 { port } else { delay.port }
-                );
-
-                let (bare_rate, mut sink) = if kind == "http" {
-                    (bare_http(&url, count, concurrency).await, json!({"url": url}))
+                let servers = Servers::start(kind, round_trip_ms).await;
+                let bare_rate = if kind == "http" {
+                    bare_http(&servers.url, count, concurrency).await
                 } else {
-                    let streams = nats.streams().await;
+                    let streams = servers.nats.streams().await;
                     // The bare client needs a JetStream stream for the subject `bare`. The relay creates its own stream.
                     streams.create("bare", json!({})).await;
-                    let bare_rate = bare_nats(&url, count, concurrency).await;
-                    (bare_rate, json!({"servers": url, "create_stream": {}}))
+                    bare_nats(&servers.url, count, concurrency).await
                 };
-                sink["concurrency"] = concurrency.into();
+                drop(servers);
+
                 let run = async |build: &Settings| {
+                    let servers = Servers::start(kind, round_trip_ms).await;
+                    let mut sink = if kind == "http" {
+                        json!({"url": servers.url})
+                    } else {
+                        json!({"servers": servers.url, "create_stream": {}})
+                    };
+                    sink["concurrency"] = concurrency.into();
                     run_relay(bench, &workload, build, json!({kind: sink}), count).await
                 };
                 // `run_relay` replaces the sink `out` of these base settings, so nothing goes to standard output.
@@ -104,7 +123,7 @@ pub(crate) async fn run_selected(bench: &Bench, report: &mut Report) {
 }
 
 /// Delivers the first `count` events of the backlog `workload` to `sink`. `build` has the base settings and the executable.
-async fn run_relay(
+pub(crate) async fn run_relay(
     bench: &Bench,
     workload: &Workload,
     build: &Settings,
@@ -139,7 +158,7 @@ async fn run_relay(
 }
 
 /// Calls `send` with each number below `count`, up to `concurrency` at a time, and returns the calls per second.
-async fn measure_rate<F: Future<Output = ()> + Send>(
+pub(crate) async fn measure_rate<F: Future<Output = ()> + Send>(
     count: u64,
     concurrency: usize,
     send: impl FnMut(u64) -> F + Send + 'static,
