@@ -51,6 +51,8 @@ pub enum Setting {
     /// A webhook takes RabbitMQ's place. It has a limit on concurrent requests, can fail with an unknown outcome, and
     /// deduplicates resent events.
     Webhook,
+    /// With [`Setting::Webhook`], that sink sends several events in one request, like the sink for an SQS FIFO queue.
+    RequestBatches,
     /// The payloads' JSON Schema is in a registry, which has two versions of it. A relay process knows only the first version until
     /// it refreshes the schema.
     Registry,

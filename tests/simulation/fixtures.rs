@@ -82,6 +82,7 @@ fn build_config(settings: &[Setting], routing: Routing) -> Config {
             | Setting::Receipts
             | Setting::Registry
             | Setting::MaxOutage
+            | Setting::RequestBatches
             | Setting::Webhook => {}
         }
     }

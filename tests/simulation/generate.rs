@@ -206,6 +206,18 @@ pub fn pause_history(seed: u64) -> History {
     History { settings, actions }
 }
 
+/// Runs the seed's ordinary [`history`] with a sink that sends batches in RabbitMQ's place.
+pub fn request_batch_history(seed: u64) -> History {
+    let History { mut settings, mut actions } = history(seed);
+    if !settings.contains(&Setting::Webhook) {
+        settings.push(Setting::Webhook);
+    }
+    settings.push(Setting::RequestBatches);
+    // The limits that this action checks assume one request per event.
+    actions.retain(|action| !matches!(action, Action::Isolate(..)));
+    History { settings, actions }
+}
+
 /// Mixes traffic to Kafka and failing batches into the beginning of the seed's ordinary [`history`].
 pub fn kafka_history(seed: u64) -> History {
     let History { mut settings, actions: mut background } = history(seed);

@@ -17,6 +17,7 @@
 //! | `conformance` | Tests that the simulated store behaves like the real ones, which it reaches through `shared_servers` |
 //! | `batching`, `catch_up` | Script histories for adaptive batching, and for the delivery of parked events after an outage |
 //! | `column_holds` | Scripts a history in which a migration leaves the columns of a row uncertain |
+//! | `quota` | Measures the throughput of a sink that sends batches, with and without a quota on its calls |
 //! | `pauses` | Scripts histories in which an operator pauses sinks |
 //! | `producer_expiry`, `withdrawal` | Script histories in which Kafka forgets a producer, or the relay takes events back from a sink |
 
@@ -48,6 +49,7 @@ mod column_holds;
 mod conformance;
 mod pauses;
 mod producer_expiry;
+mod quota;
 mod registry;
 mod regressions;
 mod withdrawal;
@@ -67,6 +69,8 @@ const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
 const SEEDS_PER_COLUMN_HOLD_HISTORY: u64 = 4;
 /// One in this many seeds also runs a history in which sinks are paused and resumed.
 const SEEDS_PER_PAUSE_HISTORY: u64 = 3;
+/// One in this many seeds also runs a history in which a sink sends several events per request.
+const SEEDS_PER_REQUEST_BATCH_HISTORY: u64 = 3;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
@@ -86,6 +90,9 @@ fn generated_histories_keep_the_guarantees() {
         }
         if seed.is_multiple_of(SEEDS_PER_PAUSE_HISTORY) {
             coverage.add(&run_and_shrink(generate::pause_history(seed), is_verbose)?);
+        }
+        if seed.is_multiple_of(SEEDS_PER_REQUEST_BATCH_HISTORY) {
+            coverage.add(&run_and_shrink(generate::request_batch_history(seed), is_verbose)?);
         }
         Ok(coverage)
     });

@@ -395,6 +395,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 record_age_minutes: conditions.record_age_minutes,
                 sends_withdrawn_messages: conditions.sends_withdrawn_messages,
                 is_webhook: conditions.is_webhook,
+                has_request_batches: conditions.has_request_batches,
                 partitions: conditions.partitions,
                 ..Conditions::default()
             }

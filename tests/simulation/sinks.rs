@@ -23,10 +23,11 @@
 //! At the pace `SlowStart`, a lane has one message in flight until its first acknowledgement. At `OneByOne`, it never has more.
 //!
 //! The submodule `batches` adds a detailed model of Kafka's record batches and sequence numbers. `degraded` adds destinations that hang,
-//! answer slowly, throttle or fail for some keys while their broker is up.
+//! answer slowly, throttle or fail for some keys while their broker is up. `requests` lets several messages share a request, as with SQS.
 
 mod batches;
 mod degraded;
+mod requests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +70,8 @@ pub struct Conditions {
     pub sends_withdrawn_messages: bool,
     /// Whether the client of `Broker::RabbitMq` behaves like the HTTP sink instead.
     pub is_webhook: bool,
+    /// Whether that HTTP sink sends several messages in one request.
+    pub has_request_batches: bool,
     /// Whether Kafka is modeled in detail, with record batches and sequence numbers.
     pub has_kafka_batches: bool,
     /// Kafka's `producer.id.expiration.ms`, if it differs from the model's default.
@@ -124,6 +127,8 @@ pub enum Observation {
 #[derive(Debug)]
 struct InFlight {
     id: DeliveryId,
+    /// Identifies the request that carries the message. Only the messages of a batch share a number.
+    request_number: usize,
     message: Message,
     /// Whether the broker has stored the message, so that only the acknowledgement is missing.
     is_written: bool,
@@ -234,9 +239,14 @@ impl SinkClient for SharedClient {
         }
     }
 
-    /// Returns the webhook's limit on concurrent requests, which is reached before the client is full.
+    /// Returns the webhook's limit on events in flight. Without batches, it is reached before the client is full.
     fn concurrency(&self) -> Option<usize> {
-        self.0.lock().is_webhook().then_some(MAX_MESSAGES_IN_FLIGHT - 1)
+        let client = self.0.lock();
+        client.is_webhook().then_some((MAX_MESSAGES_IN_FLIGHT - 1) * client.batch_size())
+    }
+
+    fn batch_size(&self) -> usize {
+        self.0.lock().batch_size()
     }
 
     fn deduplicates(&self) -> bool {
@@ -385,6 +395,7 @@ impl Client {
             }
         } else {
             self.store_at_broker(index);
+            self.store_rest_of_request(index);
         }
     }
 
@@ -481,7 +492,14 @@ impl Client {
                 // The detailed model of Kafka also puts the event into a record batch.
                 self.submit(id, message.lane);
             }
-            self.in_flight.push(InFlight { id, message, is_written: false, age: Duration::ZERO });
+            let request_number = self.request_number_for(&message);
+            self.in_flight.push(InFlight {
+                id,
+                request_number,
+                message,
+                is_written: false,
+                age: Duration::ZERO,
+            });
         }
         true
     }
@@ -569,10 +587,14 @@ impl Client {
         ));
     }
 
-    /// Removes the message at `index` from those in flight, and reports its outcome.
+    /// Removes the message at `index` from those in flight, and reports its outcome together with those of its batch.
     fn complete(&mut self, index: usize, outcome: Outcome) {
-        let id = self.in_flight.remove(index).id;
-        self.report(Report::Outcome(id, outcome));
+        let InFlight { id, request_number, .. } = self.in_flight.remove(index);
+        let mut outcomes = self.complete_rest_of_request(request_number, &outcome);
+        outcomes.push((id, outcome));
+        for report in Report::of_request(outcomes) {
+            self.report(report);
+        }
     }
 
     /// Tells the core to look up the lane again for every event that waits for a partition of `topic`.

@@ -131,6 +131,7 @@ impl<'h> World<'h> {
             conditions: Conditions {
                 partitions: 1,
                 is_webhook: history.settings.contains(&Setting::Webhook),
+                has_request_batches: history.settings.contains(&Setting::RequestBatches),
                 has_kafka_batches: history.settings.contains(&Setting::KafkaBatches),
                 producer_expiry_minutes: history.settings.iter().find_map(
                     |setting| match setting {

@@ -22,6 +22,12 @@ impl RetryBudget {
         Self { interval, burst, full_at: None }
     }
 
+    /// Returns a full bucket with `factor` times the size and the rate of this one.
+    pub(super) fn scaled(&self, factor: usize) -> Self {
+        let factor = u32::try_from(factor).unwrap_or(u32::MAX).max(1);
+        Self::new(self.interval / factor, self.burst.saturating_mul(factor))
+    }
+
     pub(super) fn has_token(&self, now: Instant) -> bool {
         // A token is left as long as at most `burst - 1` are missing.
         let max_refill_time = self.interval * (self.burst - 1);

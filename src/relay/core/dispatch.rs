@@ -10,7 +10,7 @@
 //! - `batching` briefly delays the events of a Kafka partition, so that they share one request.
 //! - `blocked` lists the destinations that the sink has reported as accepting no events.
 //! - `breakers` has the circuit breakers, which open when deliveries keep failing.
-//! - `slots` shares the concurrent requests of an HTTP or NATS sink among its destinations.
+//! - `slots` shares the concurrent requests of an HTTP, NATS, SQS or SNS sink among its destinations.
 //! - `limit` lowers the number of those requests while the receiver is overloaded.
 //! - `rate` enforces the setting `max_rate`, in events per second.
 //! - `returned` is the retry policy for events that a broker declines for now, as with a nack.

@@ -211,8 +211,8 @@ impl SinkDriver {
                     }
                 }
                 // `Room` means that the sink accepts events again, and the end of this method sends them anyway. `Stalled` would open a
-                // circuit breaker, which this driver does not have.
-                Report::Room | Report::Stalled { .. } => {}
+                // circuit breaker, which this driver does not have. `Batch` matters only to breakers and limits.
+                Report::Room | Report::Stalled { .. } | Report::Batch(_) => {}
                 Report::Relane(lane) => {
                     // The events in this lane may now belong elsewhere, for example because a topic's partitions are known.
                     self.order

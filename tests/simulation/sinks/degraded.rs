@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Returns how the message's destination misbehaves, if it does. A dead letter has no `topic`, and its destination is never degraded.
-    fn degradation(&self, message: &Message) -> Option<Degradation> {
+    pub(super) fn degradation(&self, message: &Message) -> Option<Degradation> {
         self.conditions.degraded[message.topic?]
     }
 }

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A destination's breaker counts the distinct keys that fail, and the sink's breaker counts the distinct destinations. Repeated failures
-//! of one bad key or destination therefore cannot open a breaker that would stop the others.
+//! of one bad key or destination therefore cannot open a breaker that would stop the others. The keys of one batch count as one.
 //!
 //! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking) regularly removes the
 //! queued events whose breaker is open, and retries them later. Any event that is sent meanwhile serves as a test: if it
@@ -101,17 +101,24 @@ impl Breakers {
         }
     }
 
-    /// Records that an event failed because its destination is unavailable. Returns whether it is its key's first failure.
+    /// Records that an attempt for this event's key has failed. Returns whether the previous one had failed too.
+    pub(super) fn record_failed_key(&mut self, event: &RoutedEvent) -> bool {
+        let has_failed_before = self.has_key_failed(event);
+        self.recent_failed_keys.insert(key_hash(event));
+        has_failed_before
+    }
+
+    /// Records that an event failed because its destination is unavailable. `is_counted` says whether that counts towards the
+    /// thresholds, which it must not if the same key or request has been counted already.
     pub(super) fn on_failure(
         &mut self,
         event: &RoutedEvent,
         failure: &Failure,
+        is_counted: bool,
         now: Instant,
-    ) -> bool {
-        let is_first = !self.has_key_failed(event);
+    ) {
         let name = event.destination.name();
-        self.recent_failed_keys.insert(key_hash(event));
-        if is_first {
+        if is_counted {
             // A destination without a breaker has only now begun to fail. Create its breaker, and count it against the sink.
             if !self.destinations.contains_key(&*name) {
                 self.on_unavailable(&name, failure, now);
@@ -131,7 +138,6 @@ impl Breakers {
         if let Some(breaker) = self.destinations.get_mut(&*name) {
             breaker.last_failed_at = now;
         }
-        is_first
     }
 
     /// Records that the destination `name` is failing, without counting a failure towards any threshold. If it has no breaker,

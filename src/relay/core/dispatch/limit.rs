@@ -1,6 +1,6 @@
 //! Adapts a limit on requests to the receiver's capacity, by additive increase and multiplicative decrease.
 //!
-//! The dispatcher keeps one limit per HTTP or NATS sink, and one per destination. An overload halves the number of requests
+//! The dispatcher keeps one limit per sink with request slots, and one per destination. An overload halves the number of requests
 //! in flight, down to a floor. With a short round trip, even one request at a time can exceed the receiver's rate limit.
 //! At the floor, further overloads therefore add *spacing*, a minimum time between the starts of two requests.
 
@@ -78,6 +78,11 @@ impl AdaptiveLimit {
         } else {
             self.scale_spacing(SPACING_DECAY_FACTOR);
         }
+    }
+
+    /// Shrinks the spacing much faster than a success does, for a receiver whose quota has evidently been renewed.
+    pub(super) fn halve_spacing(&mut self) {
+        self.scale_spacing(0.5);
     }
 
     /// Halves the limit. If that is already at its floor, any failure but a timeout increases the spacing.

@@ -1,7 +1,7 @@
 //! Queues the events of one sink, and decides when each is handed to the sink's client.
 //!
 //! ```text
-//! push ─▶ lane (`order`) ─▶ adaptive batching (Kafka) or request slots (HTTP, NATS) ─▶ rate limit ─▶ sink
+//! push ─▶ lane (`order`) ─▶ adaptive batching (Kafka) or request slots (HTTP, NATS, SQS, SNS) ─▶ rate limit ─▶ sink
 //! ```
 //!
 //! An event that is queued here or in flight is a *delivery*. Within a lane, deliveries are sent in the order in which they
@@ -17,10 +17,12 @@
 //! A *circuit breaker* opens when a destination, a Kafka partition or the whole sink keeps failing. `breakers.why_open` then returns
 //! that failure for the affected events. An [`Unsettled`] is a routed event together with its [`Origin`].
 //!
-//! [`reports`] handles the sink's answers, [`pause`] keeps an operator's pause, and [`status`] describes the sink to operators.
+//! [`reports`] handles the sink's answers, and [`attempts`] counts them in the limits and breakers.
+//! [`pause`] keeps an operator's pause, and [`status`] describes the sink to operators.
 
 mod unanswered;
 mod pause;
+mod attempts;
 mod reports;
 mod status;
 
@@ -78,7 +80,7 @@ pub struct SinkDispatcher {
     /// An operator's pause, during which nothing is handed to the sink.
     pause: Option<ActivePause>,
     pub breakers: Breakers,
-    /// Schedules the deliveries that `order` has released. It is `None` unless the sink makes one request per event.
+    /// Schedules the deliveries that `order` has released. It is `None` unless the sink limits its concurrent requests.
     slots: Option<RequestSlots>,
     /// Limits how often events that keep failing are retried within their lane.
     retry_budget: RetryBudget,
@@ -109,13 +111,16 @@ impl SinkDispatcher {
         rate_limiter: Option<RateLimiter>,
         traffic_statistics: TrafficBoard,
     ) -> Self {
+        let slots = sink
+            .concurrency()
+            .map(|max_events| RequestSlots::for_batches(max_events, sink.batch_size()));
         Self {
             order: DeliveryQueue::new(sink.lane_limit()),
             blocked: BlockedDestinations::new(name.clone()),
-            breakers: Breakers::new(name.clone(), sink.concurrency()),
-            slots: sink.concurrency().map(RequestSlots::new),
+            breakers: Breakers::new(name.clone(), slots.as_ref().map(RequestSlots::slot_count)),
+            slots,
             // The module `returned` has the retry policy for events that the sink hands back undelivered.
-            retry_budget: returned::RETRY_BUDGET,
+            retry_budget: returned::RETRY_BUDGET.scaled(sink.batch_size()),
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
             unanswered: UnansweredEvents::default(),
@@ -234,7 +239,7 @@ impl SinkDispatcher {
         events.into_iter().zip(reasons).collect()
     }
 
-    /// How many parallel requests the destination is known to accept. It is `None` unless the sink makes one request per event.
+    /// How many events the destination is known to accept at once. It is `None` unless the sink has request slots.
     pub fn concurrency(&self, destination: &Destination) -> Option<usize> {
         self.slots.as_ref().map(|it| it.concurrency(destination))
     }
@@ -464,9 +469,13 @@ impl SinkDispatcher {
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {
             let lane = None; // A sink with request slots has no partition breakers.
             let is_retry = origin.retry().is_some();
+            // An event's first retry joins an ordinary batch, because the few probes at any time would make nearly empty requests.
+            let joins_ordinary_batch = slots.batch_size() > 1
+                && !is_retry
+                && self.order.get(id).is_some_and(|delivery| delivery.failed_attempts == 1);
             // A delivery is likely to fail if its key's last attempt has failed, or if it is a retry while its breaker is open. Such probes
             // get only a share of the slots, so that they cannot crowd out the other events.
-            let is_probe = self.breakers.has_key_failed(event)
+            let is_probe = (self.breakers.has_key_failed(event) && !joins_ordinary_batch)
                 || (is_retry && self.breakers.why_open(event, lane).is_some());
             slots.push(id, &event.destination, is_probe);
             self.order.pop_ready();

@@ -17,6 +17,8 @@ use crate::sink::NO_ROUTE;
 pub const LOGGED_ATTEMPT: u16 = 3;
 /// After this many failed attempts, any failure counts as persistent.
 const MAX_ATTEMPTS: u16 = 10;
+/// Replaces [`MAX_ATTEMPTS`] for a throttled batch. The relay keeps testing the quota, so some batches fail often by chance.
+pub(super) const MAX_ATTEMPTS_OVER_QUOTA: u16 = 20;
 /// A token bucket per sink, which gains one token per 100 ms and holds up to 100. It applies when the sink cannot tell
 /// whether the event or its destination is at fault. Each retry of such an event after the first takes a token. If
 /// there is none, the event goes to parking without using up its [`MAX_ATTEMPTS`].
@@ -27,6 +29,12 @@ const BACKOFF: BackoffPolicy =
 /// The delay before the next retry. `attempts` counts the failed attempts so far, and must be at least 1.
 pub fn backoff(attempts: u16, jitter: &mut impl Rng) -> Duration {
     BACKOFF.jittered_delay_with(u32::from(attempts) - 1, jitter)
+}
+
+/// The mean of [`backoff`], for the events of a throttled batch. Jitter would scatter them over several requests, each of which would
+/// use up quota.
+pub(super) fn backoff_over_quota(attempts: u16) -> Duration {
+    BACKOFF.delay(u32::from(attempts) - 1).mul_f64(0.75)
 }
 
 /// Whether the event should leave its lane and go to parking. That happens after [`MAX_ATTEMPTS`], or at once for two kinds of failure.

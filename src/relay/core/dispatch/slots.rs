@@ -1,6 +1,6 @@
 //! Shares a sink's request slots among its destinations, each within an [adaptive limit](super::limit).
 //!
-//! A *slot* is the capacity for one request in flight. The dispatcher of an HTTP or NATS sink queues each delivery here,
+//! A *slot* is the capacity for one request in flight. The dispatcher of an HTTP, NATS, SQS or SNS sink queues each delivery here,
 //! asks which one to start next, and reports how its request ended. The destination with the fewest requests in flight
 //! goes first.
 //!
@@ -18,9 +18,13 @@
 //! lower the sink's. But if a probe succeeds, its event was valid, and had probably hit the receiver's rate limit. The next
 //! few such failures are then *counted*: they do lower the limit.
 //!
+//! For a sink that sends *batches*, a request takes as many deliveries from one queue as fit, and never waits for more. All limits
+//! still count requests, so the lowest allows one full batch. The receivers of such sinks have a *quota* on requests per second.
+//!
 //! The sabotage `FixedConcurrency` lets one destination use all slots, however its requests end.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -47,6 +51,9 @@ const SLOW_REQUEST_DURATION: Duration = Duration::from_secs(1);
 const MIN_THROTTLING_DURATION: Duration = Duration::from_secs(1);
 /// Overloads that are less than this far apart belong to one period.
 const MAX_OVERLOAD_GAP: Duration = Duration::from_secs(10);
+/// After this many successful batches in a row, each further one halves the spacing. A quota that is renewed once per second rejects
+/// everything for the rest of that second, and the resulting spacing would otherwise waste the next seconds.
+const SUCCESSES_BEFORE_FAST_RECOVERY: usize = 4;
 /// Beyond this many idle destinations, their limits are forgotten.
 const MAX_IDLE_DESTINATIONS: usize = 4096;
 
@@ -54,12 +61,16 @@ const MAX_IDLE_DESTINATIONS: usize = 4096;
 pub(super) struct RequestSlots {
     /// The configured number of slots.
     concurrency: usize,
+    /// The most deliveries in one request.
+    batch_size: usize,
     /// The adaptive limit of the whole sink.
     limit: AdaptiveLimit,
     destinations: HashMap<Destination, DestinationSlots, FixedState>,
     /// The destinations with queued deliveries, in round-robin order.
     turns: VecDeque<Destination>,
-    in_flight: HashMap<DeliveryId, SlotRequest, FixedState>,
+    /// The request of each delivery in flight. Those of a batch share one, whose slot is freed with its last reference.
+    in_flight: HashMap<DeliveryId, Arc<SlotRequest>, FixedState>,
+    requests_in_flight: usize,
     risky_in_flight: usize,
     /// How many destinations have begun to fail since the last success.
     failing_destinations: usize,
@@ -101,6 +112,13 @@ struct DestinationSlots {
     repeated_failures_to_count: usize,
     /// The start of the latest request that was answered, or `None` if the destination is unproven.
     last_success_at: Option<Instant>,
+    /// How many requests were answered since the last overload.
+    consecutive_successes: usize,
+    /// When an overload last lowered `limit`.
+    lowered_at: Option<Instant>,
+    /// Whether the latest probe has failed. The next one is then not batched, so that an event which makes its whole request fail
+    /// cannot keep the same companions from being delivered.
+    has_probe_failed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -130,16 +148,36 @@ pub(super) enum LoadSignal<'a> {
     Inconclusive,
 }
 
+impl LoadSignal<'_> {
+    /// Combines the signals of two events of one request. A destination that has answered either is not overloaded.
+    pub(super) fn combine(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Answered, _) | (_, Self::Answered) => Self::Answered,
+            (Self::Overloaded(_), _) | (_, Self::Inconclusive) => self,
+            _ => other,
+        }
+    }
+}
+
 impl RequestSlots {
-    pub(super) fn new(concurrency: usize) -> Self {
+    /// Creates as many slots as there are whole batches in `max_events`, the sink's limit on events in flight.
+    pub(super) fn for_batches(max_events: usize, batch_size: usize) -> Self {
+        let batch_size = batch_size.min(max_events).max(1);
+        Self { batch_size, ..Self::new(max_events / batch_size) }
+    }
+
+    /// Creates `concurrency` slots for requests of one event.
+    fn new(concurrency: usize) -> Self {
         // Even an overloaded sink keeps a quarter of its slots, and at least two if it has that many.
         let floor = (concurrency / 4).max(2);
         Self {
             concurrency,
+            batch_size: 1,
             limit: AdaptiveLimit::new(floor, concurrency),
             destinations: HashMap::default(),
             turns: VecDeque::new(),
             in_flight: HashMap::default(),
+            requests_in_flight: 0,
             risky_in_flight: 0,
             failing_destinations: 0,
             unproven_failures_to_count: 0,
@@ -147,6 +185,19 @@ impl RequestSlots {
             overload: None,
             next_due: None,
         }
+    }
+
+    pub(super) fn slot_count(&self) -> usize {
+        self.concurrency
+    }
+
+    pub(super) fn batch_size(&self) -> usize {
+        self.batch_size
+    }
+
+    /// Whether `failure` is the throttling of a sink that sends batches, for which no event or key is to blame.
+    pub(super) fn is_over_quota(&self, failure: &Failure) -> bool {
+        self.batch_size > 1 && failure.kind() == FailureKind::Throttled
     }
 
     /// Queues a delivery until it gets a slot.
@@ -186,12 +237,16 @@ impl RequestSlots {
         slots.queue(is_probe).queued.push_back(id);
     }
 
-    /// Estimates how many parallel requests the destination accepts, which is normally the configured number. While an
-    /// overload has reduced its limit or the sink's, the estimate is cautious: the sink's requests now in flight, plus one.
+    /// Estimates how many events the destination accepts at once, which is normally the configured number. While an
+    /// overload has reduced its limit or the sink's, the estimate is cautious: the sink's events now in flight, plus one request.
     pub(super) fn concurrency(&self, destination: &Destination) -> usize {
         let is_reduced = self.limit.is_reduced()
             || self.destinations.get(destination).is_some_and(|it| it.limit.is_reduced());
-        if is_reduced { self.in_flight.len() + 1 } else { self.concurrency }
+        if is_reduced {
+            self.in_flight.len() + self.batch_size
+        } else {
+            self.concurrency * self.batch_size
+        }
     }
 
     /// Keeps only the queued deliveries for which `exists` returns true.
@@ -223,11 +278,12 @@ impl RequestSlots {
         self.next_due
     }
 
-    /// Offers the next delivery to `send`, and gives it a slot if `send` returns true. Returns whether a request was started.
+    /// Offers the deliveries of the next request to `send` until it returns false, and gives one slot to those that it took.
+    /// Returns whether a request was started.
     pub(super) fn start_next(
         &mut self,
         now: Instant,
-        send: impl FnOnce(DeliveryId) -> bool,
+        mut send: impl FnMut(DeliveryId) -> bool,
     ) -> bool {
         let Some((turn, kind)) = self.choose(now) else { return false };
         let is_probe = kind == AttemptKind::Probe;
@@ -236,34 +292,38 @@ impl RequestSlots {
         else {
             return false;
         };
+        let is_risky = is_probe || slots.is_failing;
+        let max_deliveries = if is_probe && slots.has_probe_failed { 1 } else { self.batch_size };
         let queue = slots.queue(is_probe);
-        let Some(id) = queue.queued.front().copied() else { return false };
-        if !send(id) {
+        let sent = queue.queued.iter().take(max_deliveries).take_while(|id| send(**id)).count();
+        if sent == 0 {
             return false;
         }
 
         let Some(destination) = self.turns.remove(turn) else { return false };
-        queue.queued.pop_front();
+        let request = Arc::new(SlotRequest { destination, is_probe, is_risky, started_at: now });
+        for id in queue.queued.drain(..sent) {
+            self.in_flight.insert(id, Arc::clone(&request));
+        }
         queue.in_flight += 1;
         slots.last_was_probe = is_probe;
         slots.limit.on_start(now);
         self.limit.on_start(now);
         if slots.has_queued() {
-            self.turns.push_back(destination.clone());
+            self.turns.push_back(request.destination.clone());
         }
 
-        let is_risky = is_probe || slots.is_failing;
+        self.requests_in_flight += 1;
         if is_risky {
             self.risky_in_flight += 1;
         }
-        self.in_flight.insert(id, SlotRequest { destination, is_probe, is_risky, started_at: now });
         true
     }
 
     /// Chooses the next request, and updates `next_due`. Returns the index of its destination in `turns`, and its queue.
     fn choose(&mut self, now: Instant) -> Option<(usize, AttemptKind)> {
         let limit = self.limit.concurrency();
-        let free = limit.saturating_sub(self.in_flight.len());
+        let free = limit.saturating_sub(self.requests_in_flight);
         self.next_due = if self.turns.is_empty() { None } else { self.limit.delayed_until(now) };
         if free == 0 || self.next_due.is_some() {
             return None;
@@ -299,13 +359,43 @@ impl RequestSlots {
         best
     }
 
+    /// Ends a delivery without adapting the limits, and frees its slot unless the rest of its batch is still in flight.
+    fn release(&mut self, id: DeliveryId) -> Option<Arc<SlotRequest>> {
+        let request = self.in_flight.remove(&id)?;
+        let is_last_of_batch = Arc::strong_count(&request) == 1;
+        if is_last_of_batch {
+            self.requests_in_flight -= 1;
+            if request.is_risky {
+                self.risky_in_flight -= 1;
+            }
+            self.destinations.get_mut(&request.destination)?.queue(request.is_probe).in_flight -= 1;
+        }
+        Some(request)
+    }
+
+    /// Ends the deliveries that the sink has sent in one request, and adapts the limits once. The sink may have split or merged the
+    /// batches that were started here.
+    pub(super) fn finish_batch(
+        &mut self,
+        ids: &[DeliveryId],
+        signal: LoadSignal<'_>,
+        now: Instant,
+    ) {
+        let Some((last, others)) = ids.split_last() else { return };
+        for id in others {
+            self.release(*id);
+        }
+        self.finish(*last, signal, now);
+    }
+
     /// Frees the slot of a request that has ended, and adapts the limits to its outcome.
     pub(super) fn finish(&mut self, id: DeliveryId, signal: LoadSignal<'_>, now: Instant) {
-        let Some(request) = self.in_flight.remove(&id) else { return };
+        let Some(request) = self.release(id) else { return };
+        let is_over_quota =
+            matches!(signal, LoadSignal::Overloaded(failure) if self.is_over_quota(failure));
         let Some(slots) = self.destinations.get_mut(&request.destination) else { return };
-        slots.queue(request.is_probe).in_flight -= 1;
-        if request.is_risky {
-            self.risky_in_flight -= 1;
+        if request.is_probe && !is_over_quota {
+            slots.has_probe_failed = !matches!(signal, LoadSignal::Answered);
         }
 
         // After a slow, risky request has wasted the only slot, healthy events get the slot for just as long.
@@ -339,6 +429,12 @@ impl RequestSlots {
                     slots.last_success_at = Some(request.started_at);
                 }
                 slots.limit.on_success();
+                slots.consecutive_successes = slots.consecutive_successes.saturating_add(1);
+                if self.batch_size > 1
+                    && slots.consecutive_successes > SUCCESSES_BEFORE_FAST_RECOVERY
+                {
+                    slots.limit.halve_spacing();
+                }
                 self.limit.on_success();
                 return;
             }
@@ -383,7 +479,13 @@ impl RequestSlots {
 
         slots.is_failing = true;
         slots.limit.apply_retry_after(failure, now);
-        slots.limit.on_overload(failure, now);
+        slots.consecutive_successes = 0;
+        // An exhausted quota rejects all requests in flight. Those that started under an earlier limit say nothing about this one.
+        let predates_limit = slots.lowered_at.is_some_and(|at| request.started_at < at);
+        if !(is_over_quota && predates_limit) {
+            slots.limit.on_overload(failure, now);
+            slots.lowered_at = Some(now);
+        }
         let first_at = match &self.overload {
             Some(period) if now < period.last_at + MAX_OVERLOAD_GAP => period.first_at,
             _ => now,
@@ -416,6 +518,9 @@ impl DestinationSlots {
             repeated_failures_to_count: 0,
             is_failing: false,
             last_success_at: None,
+            consecutive_successes: 0,
+            lowered_at: None,
+            has_probe_failed: false,
         }
     }
 

@@ -10,8 +10,8 @@
 //!
 //! The results are collected in [`Outcomes`], which the core passes on to parking.
 //!
-//! A *slot* is room for one request, in a sink that limits its concurrent requests. Those limits shrink under overload, so
-//! each finished request yields a `LoadSignal` for them. A delivery is *in doubt* if the broker may or may not have it.
+//! A *slot* is room for one request, in a sink that limits its concurrent requests.
+//! A delivery is *in doubt* if the broker may or may not have it.
 //!
 //! An event's *origin* says where it came from. A `Live` event comes directly from the source. The origin has a `number()`
 //! if the event is live or was only held in memory, a `retry()` if parking is retrying it, and a `ticket()` if an operator's
@@ -21,17 +21,18 @@
 //! acknowledged. A `Delivery` wraps an `Unsettled` event, which wraps a `RoutedEvent`, which wraps the outbox row, each in
 //! a field named `event`.
 
+use std::collections::VecDeque;
+
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
 use tracing::{Level, enabled, info, trace, warn};
 
 use super::SinkDispatcher;
 use crate::outbox::Place;
-use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
+use crate::primitives::failure::{Failure, FailureClass, FailureScope};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::dispatch::returned;
-use crate::relay::core::dispatch::slots::LoadSignal;
 use crate::relay::core::interface::Now;
 use crate::relay::core::order::Delivery;
 use crate::relay::core::recorder::{Recorder, dropped_by};
@@ -79,10 +80,15 @@ impl SinkDispatcher {
         let mut reports = std::mem::take(&mut self.report_buffer);
         self.mailbox.take(&mut reports);
         let mut has_late_outcome = false;
-        for report in reports.drain(..) {
+        // For each outcome of the current batch that is still to come, this says whether its key had failed before.
+        let mut rest_of_batch: VecDeque<bool> = VecDeque::new();
+        let mut remaining = reports.drain(..);
+        while let Some(report) = remaining.next() {
             self.unanswered.on_report(&report);
             let key_failed_before = match &report {
-                Report::Outcome(id, outcome) => self.record_attempt(*id, outcome, now.instant),
+                Report::Outcome(id, outcome) => rest_of_batch
+                    .pop_front()
+                    .unwrap_or_else(|| self.record_attempt(*id, outcome, now.instant)),
                 _ => false,
             };
             // An outcome is *late* if it arrives after a reset. Its delivery then no longer counts as in flight, and may
@@ -95,6 +101,10 @@ impl SinkDispatcher {
             }
 
             match report {
+                Report::Batch(size) => {
+                    let batch = remaining.as_slice().get(..size).unwrap_or_default();
+                    rest_of_batch = self.record_batch(batch, now.instant);
+                }
                 Report::Outcome(id, Outcome::Acknowledged) => {
                     let record = None; // This broker reports no partition or offset.
                     self.on_acknowledged(id, record, outcomes, receipts, now);
@@ -152,54 +162,13 @@ impl SinkDispatcher {
                 }
             }
         }
+        drop(remaining);
 
         // A delivery that a late outcome has settled must not keep waiting for a slot.
         if has_late_outcome {
             self.prune_slots();
         }
         self.report_buffer = reports;
-    }
-
-    /// Frees the slot of a finished attempt, and tells the request limits and circuit breakers how it ended. Returns true
-    /// if it failed because the destination is unavailable, and the previous attempt for its ordering key did too.
-    fn record_attempt(&mut self, id: DeliveryId, outcome: &Outcome, now: Instant) -> bool {
-        let mut signal = LoadSignal::Answered;
-        let mut key_failed_before = false;
-        if let Outcome::Returned(failure) | Outcome::Rejected(failure) = outcome {
-            signal = match self.order.get(id).map(|delivery| &delivery.event.event) {
-                // A failure of the whole sink, such as a lost connection, says nothing about the key or the load.
-                Some(event) if failure.scope() == FailureScope::Sink => {
-                    self.breakers.on_unavailable(&event.destination.name(), failure, now);
-                    LoadSignal::Inconclusive
-                }
-                // `is_unavailability` covers three kinds of failure: `Throttled`, `TimedOut` and plain `Unavailable`.
-                Some(event) if failure.is_unavailability() => {
-                    let is_first_failure = self.breakers.on_failure(event, failure, now);
-                    key_failed_before = !is_first_failure;
-                    // `Throttled` and `TimedOut` indicate overload. `Unavailable` does so only once the breaker of the destination or the
-                    // sink has opened. No lane is given, because a sink with slots has no partitions with breakers of their own.
-                    let lane = None;
-                    let is_overload = failure.kind() != FailureKind::Unavailable
-                        || self.breakers.why_open(event, lane).is_some();
-                    match (is_overload, key_failed_before) {
-                        (true, false) => LoadSignal::Overloaded(failure),
-                        (true, true) => LoadSignal::RepeatedFailure(failure),
-                        (false, _) => LoadSignal::Inconclusive,
-                    }
-                }
-                // A rejection shows that the destination answers, unless the event is invalid. The sink may have rejected
-                // such an event itself, without sending it.
-                Some(event) if !failure.is_caused_by_event() => {
-                    self.breakers.on_response(event);
-                    LoadSignal::Answered
-                }
-                _ => LoadSignal::Inconclusive,
-            };
-        }
-        if let Some(slots) = &mut self.slots {
-            slots.finish(id, signal, now);
-        }
-        key_failed_before
     }
 
     /// Whether a returned event should go to parking, where the later events of its key wait behind it, instead of being
@@ -226,6 +195,9 @@ impl SinkDispatcher {
         };
         let delays_new_event =
             is_resent && attempts > 1 && self.order.events().any(is_new_event_of_key);
+        if self.is_over_quota(failure) {
+            return attempts >= returned::MAX_ATTEMPTS_OVER_QUOTA || delays_new_event;
+        }
         // A failure is persistent if it is a rejection or a timeout, or if the event has used up its attempts.
         if returned::is_persistent(failure, attempts) || delays_new_event {
             return true;
@@ -374,7 +346,11 @@ impl SinkDispatcher {
             return self.on_rejected(id, failure, outcomes, now);
         }
 
-        let pause = returned::backoff(attempts, jitter);
+        let pause = if self.is_over_quota(&failure) {
+            returned::backoff_over_quota(attempts)
+        } else {
+            returned::backoff(attempts, jitter)
+        };
         // Only one particular attempt of each event is logged, so a problem that ends sooner causes no warning. `rejection_log` also limits
         // the rate of these warnings. If it admits one, it returns how many it has suppressed since the previous one.
         if attempts == returned::LOGGED_ATTEMPT

@@ -166,3 +166,29 @@ fn requests_under_a_rate_limit(paths: u64) -> u32 {
     }
     attempts.iter().sum()
 }
+
+#[test]
+fn a_failed_batch_halves_the_limit_once_and_leaves_at_least_one_full_batch() {
+    let mut slots = RequestSlots::for_batches(40, 10);
+    let now = Instant::now();
+    let timeout = Failure::transient("silent").unacknowledged();
+    push(&mut slots, 0..100, "queue", FIRST_ATTEMPT);
+    for expected_events in [40, 20, 10, 10] {
+        let ids = Vec::from_iter(start_all(&mut slots, now).into_iter().map(DeliveryId));
+        assert_eq!(ids.len(), expected_events);
+        slots.finish_batch(&ids[..10], LoadSignal::Overloaded(&timeout), now);
+        slots.finish_batch(&ids[10..], LoadSignal::Inconclusive, now);
+    }
+}
+
+#[test]
+fn probes_go_alone_after_a_failed_probe_until_one_succeeds() {
+    let mut slots = RequestSlots::for_batches(3, 3);
+    let now = Instant::now();
+    push(&mut slots, 0..10, "queue", PROBE);
+    assert_eq!(start_all(&mut slots, now), [0, 1, 2]);
+    slots.finish_batch(&[0, 1, 2].map(DeliveryId), LoadSignal::Inconclusive, now);
+    assert_eq!(start_all(&mut slots, now), [3]);
+    slots.finish(DeliveryId(3), LoadSignal::Answered, now);
+    assert_eq!(start_all(&mut slots, now), [4, 5, 6]);
+}

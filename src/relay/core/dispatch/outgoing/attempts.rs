@@ -1,0 +1,118 @@
+//! Tells a sink's request limits and circuit breakers how each request has ended, before its outcomes are applied to the deliveries.
+//!
+//! A request counts once, however many events it has. Otherwise, one failed batch would take its destination's limit to the minimum,
+//! and reach the threshold of its breaker.
+
+use std::collections::VecDeque;
+
+use tokio::time::Instant;
+
+use super::SinkDispatcher;
+use crate::primitives::failure::{Failure, FailureKind, FailureScope};
+use crate::relay::core::dispatch::slots::LoadSignal;
+use crate::sink::{DeliveryId, Outcome, Report};
+
+/// What the outcomes of one request have shown so far.
+struct RequestSummary<'a> {
+    signal: LoadSignal<'a>,
+    /// Whether the circuit breakers have counted a failure for this request.
+    has_counted_failure: bool,
+}
+
+impl RequestSummary<'_> {
+    fn new() -> Self {
+        Self { signal: LoadSignal::Inconclusive, has_counted_failure: false }
+    }
+}
+
+impl SinkDispatcher {
+    /// Records the end of a request with one event, and frees its slot. Returns true if it failed because the destination is
+    /// unavailable, and the previous attempt for its ordering key did too.
+    pub(super) fn record_attempt(
+        &mut self,
+        id: DeliveryId,
+        outcome: &Outcome,
+        now: Instant,
+    ) -> bool {
+        let mut request = RequestSummary::new();
+        let key_failed_before = self.record_outcome(id, outcome, &mut request, now);
+        if let Some(slots) = &mut self.slots {
+            slots.finish(id, request.signal, now);
+        }
+        key_failed_before
+    }
+
+    /// Like [`Self::record_attempt`], for a request with several events. Returns one result for each outcome in `reports`.
+    pub(super) fn record_batch(&mut self, reports: &[Report], now: Instant) -> VecDeque<bool> {
+        let mut request = RequestSummary::new();
+        let mut ids = Vec::with_capacity(reports.len());
+        let mut keys_failed_before = VecDeque::with_capacity(reports.len());
+        for report in reports {
+            let Report::Outcome(id, outcome) = report else { break };
+            ids.push(*id);
+            keys_failed_before.push_back(self.record_outcome(*id, outcome, &mut request, now));
+        }
+        if let Some(slots) = &mut self.slots {
+            slots.finish_batch(&ids, request.signal, now);
+        }
+        keys_failed_before
+    }
+
+    /// Whether `failure` is the throttling of a sink that sends batches, for which no event or key is to blame.
+    pub(super) fn is_over_quota(&self, failure: &Failure) -> bool {
+        self.slots.as_ref().is_some_and(|slots| slots.is_over_quota(failure))
+    }
+
+    /// Passes one outcome to the circuit breakers, and adds it to `request`. Returns whether it repeats a failure of its key.
+    fn record_outcome<'a>(
+        &mut self,
+        id: DeliveryId,
+        outcome: &'a Outcome,
+        request: &mut RequestSummary<'a>,
+        now: Instant,
+    ) -> bool {
+        let (Outcome::Returned(failure) | Outcome::Rejected(failure)) = outcome else {
+            request.signal = LoadSignal::Answered;
+            return false;
+        };
+        let mut key_failed_before = false;
+        let signal = match self.order.get(id).map(|delivery| &delivery.event.event) {
+            // A failure of the whole sink, such as a lost connection, says nothing about the key or the load.
+            Some(event) if failure.scope() == FailureScope::Sink => {
+                self.breakers.on_unavailable(&event.destination.name(), failure, now);
+                LoadSignal::Inconclusive
+            }
+            // `is_unavailability` covers three kinds of failure: `Throttled`, `TimedOut` and plain `Unavailable`.
+            Some(event) if failure.is_unavailability() => {
+                if !self.is_over_quota(failure) {
+                    key_failed_before = self.breakers.record_failed_key(event);
+                }
+                let is_counted = !key_failed_before && !request.has_counted_failure;
+                if is_counted {
+                    request.has_counted_failure = true;
+                }
+                self.breakers.on_failure(event, failure, is_counted, now);
+
+                // `Throttled` and `TimedOut` indicate overload. `Unavailable` does so only once the breaker of the destination or the
+                // sink has opened. No lane is given, because a sink with slots has no partitions with breakers of their own.
+                let lane = None;
+                let is_overload = failure.kind() != FailureKind::Unavailable
+                    || self.breakers.why_open(event, lane).is_some();
+                match (is_overload, key_failed_before) {
+                    (true, false) => LoadSignal::Overloaded(failure),
+                    (true, true) => LoadSignal::RepeatedFailure(failure),
+                    (false, _) => LoadSignal::Inconclusive,
+                }
+            }
+            // A rejection shows that the destination answers, unless the event is invalid. The sink may have rejected
+            // such an event itself, without sending it.
+            Some(event) if !failure.is_caused_by_event() => {
+                self.breakers.on_response(event);
+                LoadSignal::Answered
+            }
+            _ => LoadSignal::Inconclusive,
+        };
+        request.signal = request.signal.combine(signal);
+        key_failed_before
+    }
+}
