@@ -116,8 +116,8 @@ struct DestinationSlots {
     consecutive_successes: usize,
     /// When an overload last lowered `limit`.
     lowered_at: Option<Instant>,
-    /// Whether the latest probe has failed. The next one is then not batched, so that an event which makes its whole request fail
-    /// cannot keep the same companions from being delivered.
+    /// Whether the latest probe has failed. Probes then go one at a time, so that an event which makes its whole request fail
+    /// cannot keep the same companions from being delivered. It is never set for a sink without batches.
     has_probe_failed: bool,
 }
 
@@ -394,7 +394,7 @@ impl RequestSlots {
         let is_over_quota =
             matches!(signal, LoadSignal::Overloaded(failure) if self.is_over_quota(failure));
         let Some(slots) = self.destinations.get_mut(&request.destination) else { return };
-        if request.is_probe && !is_over_quota {
+        if self.batch_size > 1 && request.is_probe && !is_over_quota {
             slots.has_probe_failed = !matches!(signal, LoadSignal::Answered);
         }
 
@@ -543,7 +543,9 @@ impl DestinationSlots {
         let is_ready =
             |queue: &SlotQueue, limit| !queue.queued.is_empty() && queue.in_flight < limit;
         let has_first = is_ready(&self.first_attempts, limit) && (admits_risky || !self.is_failing);
-        let has_probe = is_ready(&self.probes, limit.div_ceil(2)) && admits_risky;
+        // The sink would merge single probes into one batch again if they started together.
+        let max_probes = if self.has_probe_failed { 1 } else { limit.div_ceil(2) };
+        let has_probe = is_ready(&self.probes, max_probes) && admits_risky;
         match (has_first, has_probe) {
             (true, true) if self.last_was_probe => Some(AttemptKind::First),
             (_, true) => Some(AttemptKind::Probe),
