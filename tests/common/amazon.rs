@@ -34,6 +34,8 @@ const REGION: &str = "eu-west-1";
 const MOTO_ACCOUNT: &str = "123456789012";
 const CONSUMER_SCRIPT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/amazon/consumer.py");
+const SNS_SERVER_SCRIPT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/amazon/sns_server.py");
 
 /// An emulator and the consumer of its queue or topic. Dropping it kills both.
 pub(crate) struct Emulator {
@@ -127,7 +129,7 @@ fn elasticmq_command(port: u16) -> Command {
     let mut java = installed_command("JAVA");
     java.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xmx256m"]);
     // By default, ElasticMQ listens on every interface.
-    java.args(["-Drest-sqs.bind-hostname=127.0.0.1", "-Drest-stats.enabled=false"]);
+    java.arg("-Drest-sqs.bind-hostname=127.0.0.1");
     java.arg(format!("-Drest-sqs.bind-port={port}"));
     java.arg("-Dnode-address.host=127.0.0.1").arg(format!("-Dnode-address.port={port}"));
     // The consumer does not retry, so its idle connection must not close just as it sends a request.
@@ -139,7 +141,7 @@ fn elasticmq_command(port: u16) -> Command {
 
 fn moto_command(port: u16) -> Command {
     let mut python = installed_command("AMAZON_PYTHON");
-    python.args(["-m", "moto.server", "--host", "127.0.0.1", "--port"]).arg(port.to_string());
+    python.arg(SNS_SERVER_SCRIPT).arg(port.to_string());
     python
 }
 

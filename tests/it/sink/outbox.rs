@@ -36,7 +36,7 @@ impl SinkOutbox {
     }
 
     pub(super) async fn create_in(database: Database, sink: Value, route: Value) -> Self {
-        Self::create_with_environment(database, sink, route, &[]).await
+        Box::pin(Self::create_with_environment(database, sink, route, &[])).await
     }
 
     async fn create_with_environment(
