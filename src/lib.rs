@@ -47,6 +47,8 @@ pub mod internals {
         pub use crate::postgres::replication::fuzz::{NONCE_PLACEHOLDER, login, replication};
         #[cfg(feature = "schemas")]
         pub use crate::schema::fuzz::avro;
+        #[cfg(feature = "aws")]
+        pub use crate::sink::amazon::fuzz::amazon_response;
     }
     pub mod failure {
         pub use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};

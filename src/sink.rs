@@ -32,7 +32,7 @@ mod http;
 #[cfg(feature = "nats")]
 mod nats;
 #[cfg(feature = "aws")]
-mod amazon;
+pub mod amazon;
 pub mod stdout;
 mod fault;
 pub mod start;

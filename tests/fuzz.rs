@@ -123,4 +123,4 @@ macro_rules! targets {
     )*};
 }
 
-targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro);
+targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro amazon_response);

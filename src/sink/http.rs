@@ -18,6 +18,8 @@ use hyper::Response;
 use reqwest::Body;
 use tokio::time::timeout;
 
+#[cfg(feature = "aws")]
+pub(super) use self::connect::{CONNECT_FIX, cannot_connect, open_pool};
 use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::HttpSinkConfig;
 use crate::net::http_client::{RenewedPool, root_cause_message};

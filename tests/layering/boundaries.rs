@@ -10,7 +10,7 @@ use super::assert_no_violations;
 use super::source::{ALL_SOURCES, PRODUCTION_SOURCES, Source, is_within};
 
 /// Crates, and the only modules that may use them.
-const CRATE_OWNERS: [(&str, &[&str]); 17] = [
+const CRATE_OWNERS: [(&str, &[&str]); 18] = [
     ("apache_avro", &["schema/avro"]),
     ("jsonschema", &["schema/json", "config/json_schema"]),
     ("opentelemetry", &["net/otlp"]),
@@ -22,12 +22,22 @@ const CRATE_OWNERS: [(&str, &[&str]); 17] = [
     ("tokio_postgres", &["postgres", "admin"]),
     ("scylla", &["cassandra/client", "cassandra/offset"]),
     ("clap", &["cli"]),
-    ("reqwest", &["net/http_client", "net/aws/connector", "net/aws/container", "sink/http"]),
+    (
+        "reqwest",
+        &[
+            "net/http_client",
+            "net/aws/connector",
+            "net/aws/container",
+            "sink/http",
+            "sink/amazon/transport",
+        ],
+    ),
     ("aws_config", &["net/aws"]),
     ("aws_credential_types", &["net/aws"]),
     ("aws_sigv4", &["net/aws"]),
     ("aws_smithy_runtime_api", &["net/aws"]),
     ("aws_smithy_types", &["net/aws"]),
+    ("aws_smithy_xml", &["sink/amazon/xml"]),
 ];
 
 const CONSOLE_PATTERNS: [&str; 9] = [

@@ -1,5 +1,5 @@
 //! Builds the webhook sink's HTTP client, after testing that the receiver or its proxy can be reached. The test sends no
-//! request to the receiver. The driver in `sink::request` uses this module to connect.
+//! request to the receiver. The driver in `sink::request` uses this module to connect, and the SQS and SNS sinks share [`open_pool`].
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::HttpConnection;
-use crate::config::{EndpointConfig, HttpSinkConfig, http_address};
+use crate::config::{EndpointConfig, HttpSinkConfig, TlsFiles, http_address};
 use crate::net::http_client::{
     RenewedPool, USER_AGENT, is_localhost, proxy_for, root_cause_message,
 };
@@ -22,6 +22,8 @@ use crate::sink::request::Connector;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a TLS alert after the handshake. With TLS 1.3, a server rejects a client certificate only then.
 const ALERT_TIMEOUT: Duration = Duration::from_millis(200);
+pub(in crate::sink) const CONNECT_FIX: &str =
+    "check the sink's `url`, and that the receiver is running";
 
 pub(super) struct HttpConnector(pub HttpSinkConfig);
 
@@ -34,61 +36,66 @@ impl Connector for HttpConnector {
     }
 
     async fn connect(&self) -> Result<HttpConnection, Failure> {
-        let EndpointConfig { address, tls: tls_settings, .. } = &self.0.endpoint;
-        let is_https = !address.starts_with("http:");
-        let tls = tls::http_client_config(tls_settings, is_https)?;
-
-        // This is the `host:port` of the proxy that the environment selects, for example with `HTTPS_PROXY`.
-        let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));
-        let proxy = match configured_proxy {
-            Some(_) if is_localhost(address) => None,
-            proxy => proxy,
-        };
-        let is_direct = proxy.is_none();
-        let peer = proxy.map_or_else(|| address.clone(), |proxy| format!("http://{proxy}"));
-        timeout(CONNECT_TIMEOUT, self.probe(&peer))
-            .await
-            .map_err(|_| cannot_connect(&peer, "timed out"))??;
-
-        let build = move || {
-            let client = Client::builder()
-                .tls_backend_preconfigured(tls.clone())
-                .user_agent(USER_AGENT)
-                .redirect(Policy::none())
-                .connect_timeout(CONNECT_TIMEOUT);
-            if is_direct { client.no_proxy().build() } else { client.build() }
-        };
-        // The pool keeps `build`, so that it can replace the client and thereby its connections.
-        let pool = RenewedPool::new(Box::new(build))
-            .map_err(|error| cannot_connect(address, &root_cause_message(&error)))?;
-        Ok(HttpConnection { pool, config: self.0.clone() })
+        let EndpointConfig { address, tls, .. } = &self.0.endpoint;
+        Ok(HttpConnection { pool: open_pool(address, tls).await?, config: self.0.clone() })
     }
 }
 
-impl HttpConnector {
-    /// Connects to `peer`, the receiver or its proxy, and tests the TLS handshake or the proxy's tunnel if there is one.
-    async fn probe(&self, peer: &str) -> Result<(), Failure> {
-        // An unparsable address yields a URI without a host, which the next statement rejects.
-        let url = peer.parse().unwrap_or_default();
-        let (is_tls, host, port) =
-            http_address(&url).ok_or_else(|| cannot_connect(peer, "invalid address"))?;
-        let socket = TcpStream::connect((host, port))
-            .await
-            .map_err(|error| cannot_connect(peer, &error.to_string()))?;
-        if !is_tls {
-            return test_tunnel(&self.0.endpoint.address, peer, socket).await;
-        }
+/// Tests that the origin `address` can be reached, and builds a client for it that follows no redirects.
+pub(in crate::sink) async fn open_pool(
+    address: &str,
+    tls_settings: &TlsFiles,
+) -> Result<RenewedPool, Failure> {
+    let is_https = !address.starts_with("http:");
+    let tls = tls::http_client_config(tls_settings, is_https)?;
 
-        // "the receiver" is what error messages call the server.
-        let mut stream = tls::connect(&self.0.endpoint.tls, "the receiver", host, socket).await?;
-        if let Ok(Err(error)) = timeout(ALERT_TIMEOUT, stream.read_u8()).await
-            && let Some(failure) =
-                tls::as_tls_failure(&error, format!("`{peer}` closed the TLS connection"))
-        {
-            return Err(failure);
-        }
-        Ok(())
+    // This is the `host:port` of the proxy that the environment selects, for example with `HTTPS_PROXY`.
+    let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));
+    let proxy = match configured_proxy {
+        Some(_) if is_localhost(address) => None,
+        proxy => proxy,
+    };
+    let is_direct = proxy.is_none();
+    let peer = proxy.map_or_else(|| address.to_owned(), |proxy| format!("http://{proxy}"));
+    timeout(CONNECT_TIMEOUT, probe(address, tls_settings, &peer))
+        .await
+        .map_err(|_| cannot_connect(&peer, "timed out"))??;
+
+    let build = move || {
+        let client = Client::builder()
+            .tls_backend_preconfigured(tls.clone())
+            .user_agent(USER_AGENT)
+            .redirect(Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT);
+        if is_direct { client.no_proxy().build() } else { client.build() }
+    };
+    // The pool keeps `build`, so that it can replace the client and thereby its connections.
+    RenewedPool::new(Box::new(build))
+        .map_err(|error| cannot_connect(address, &root_cause_message(&error)))
+}
+
+/// Connects to `peer`, which is `address` or its proxy, and tests the TLS handshake or the proxy's tunnel if there is one.
+async fn probe(address: &str, tls_settings: &TlsFiles, peer: &str) -> Result<(), Failure> {
+    // An unparsable address yields a URI without a host, which the next statement rejects.
+    let url = peer.parse().unwrap_or_default();
+    let (is_tls, host, port) =
+        http_address(&url).ok_or_else(|| cannot_connect(peer, "invalid address"))?;
+    let socket = TcpStream::connect((host, port))
+        .await
+        .map_err(|error| cannot_connect(peer, &error.to_string()))?;
+    if !is_tls {
+        return test_tunnel(address, peer, socket).await;
     }
+
+    // "the receiver" is what error messages call the server.
+    let mut stream = tls::connect(tls_settings, "the receiver", host, socket).await?;
+    if let Ok(Err(error)) = timeout(ALERT_TIMEOUT, stream.read_u8()).await
+        && let Some(failure) =
+            tls::as_tls_failure(&error, format!("`{peer}` closed the TLS connection"))
+    {
+        return Err(failure);
+    }
+    Ok(())
 }
 
 /// Tests that the proxy `peer` grants a `CONNECT` tunnel to `address`. It does nothing unless `address` uses HTTPS
@@ -125,8 +132,8 @@ async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result
         .fix("check the proxy's rules and login, or add the receiver's host to `NO_PROXY`"))
 }
 
-pub(super) fn cannot_connect(address: &str, reason: &str) -> Failure {
+pub(in crate::sink) fn cannot_connect(address: &str, reason: &str) -> Failure {
     Failure::transient(format!("cannot connect to `{address}`: {reason}"))
         .code("connect")
-        .fix("check the sink's `url`, and that the receiver is running")
+        .fix(CONNECT_FIX)
 }

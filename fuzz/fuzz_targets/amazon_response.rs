@@ -1,0 +1,5 @@
+//! Fuzzes the parsers of the responses of SQS and SNS.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| pgoutbox::internals::fuzz::amazon_response(bytes));
