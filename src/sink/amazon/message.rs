@@ -88,7 +88,7 @@ fn body(value: &[u8], encoding: BodyEncoding) -> Result<Cow<'_, str>, Failure> {
     if value.is_empty() {
         return Err(poison("the payload is NULL or empty, but SQS and SNS require a message body")
             .code("empty_body")
-            .fix("set the route's `cloudevents: structured`, which gives every event a body, or skip the event"));
+            .fix("wrap the payload with the route's `value: {payload: '${payload}'}`, or skip the event"));
     }
     match encoding {
         BodyEncoding::Text => valid_text(value).map(Cow::Borrowed).ok_or_else(|| {
