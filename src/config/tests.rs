@@ -509,8 +509,8 @@ fn every_example_in_the_connectors_folder_parses_without_environment_variables()
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
-    // The folder has 17 YAML files. Checking the count keeps the test from passing without reading them.
-    assert_eq!(yaml.map(read).count(), 17);
+    // The folder has 18 YAML files. Checking the count keeps the test from passing without reading them.
+    assert_eq!(yaml.map(read).count(), 18);
 }
 
 pub(super) const RABBITMQ_CONFIG: &str = r#"

@@ -17,6 +17,7 @@ use regex::Regex;
 use serde_json::json;
 
 use super::deploy::read_repo_file;
+use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Emulator, Service};
 use crate::common::nats::NatsServer;
 use crate::common::nginx::Nginx;
 use crate::support::{
@@ -50,6 +51,7 @@ examples! {
     polled_outbox: "polled-outbox.yaml" => rows_with_an_aggregate_that_are_polled,
     polled_partitions: "polled-partitions.yaml" => partitions_that_are_polled,
     shop: "shop.yaml" => rows_for_both_brokers,
+    sqs: "sqs.yaml" => rows_for_sqs,
     status_column: "status-column.yaml" => rows_with_a_status,
     stdout: "stdout.yaml" => rows_for_standard_output,
     topic_in_row: "topic-in-row.yaml" => rows_with_a_topic_column,
@@ -192,6 +194,27 @@ async fn rows_for_nats(file: &str, database: &Database) {
     assert_eq!(messages[0].destination, "outbox.event.order.OrderPaid");
 }
 
+async fn rows_for_sqs(file: &str, database: &Database) {
+    // The emulator has the queue that the file names, `events.fifo`.
+    let mut emulator = Emulator::start(Service::Sqs);
+    let text = read_repo_file(&format!("connectors/{file}"));
+    let commented_endpoint = "#endpoint: http://localhost:9324";
+    assert!(text.contains(commented_endpoint), "without an endpoint, the relay would contact AWS");
+    let endpoint = format!("endpoint: http://127.0.0.1:{}", emulator.port);
+    let text = text.replace(commented_endpoint, &endpoint);
+    let mut settings = settings_for_test_servers(text, database, /* rabbit */ None);
+    for (name, value) in DUMMY_AWS_ENVIRONMENT {
+        settings.environment.push((name, value.to_owned()));
+    }
+
+    assert_delivers_one_event(&settings, database).await;
+
+    let message = &emulator.read_all().await[0];
+    assert_eq!(message.body, PAYLOAD);
+    assert_eq!(message.group, "order/ord-1");
+    assert_eq!(message.headers["aggregatetype"], "order");
+}
+
 async fn rows_for_a_webhook(file: &str, database: &Database) {
     // This nginx configuration accepts only the URI that the file should build for the event.
     let nginx = Nginx::start("if ($request_uri = /hooks/order?type=OrderPaid) { return 204; }");
@@ -204,15 +227,19 @@ async fn assert_delivers_to_port(file: &str, database: &Database, port: u16) {
     let text =
         Regex::new("localhost:(4222|8080)").unwrap().replace(&text, format!("127.0.0.1:{port}"));
     let settings = settings_for_test_servers(text.into_owned(), database, /* rabbit */ None);
+    assert_delivers_one_event(&settings, database).await;
+}
 
+/// Runs `init`, `check` and a relay, and waits until the sink has acknowledged one event.
+async fn assert_delivers_one_event(settings: &Settings, database: &Database) {
     let init =
-        Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
+        Relay::command(settings, "init", &["--url", &database.admin_url(), "--create-table"]);
     assert!(
-        init.status.success() && Relay::command(&settings, "check", &[]).status.success(),
+        init.status.success() && Relay::command(settings, "check", &[]).status.success(),
         "{init:?}"
     );
 
-    let mut relay = Relay::streaming(&settings).await;
+    let mut relay = Relay::streaming(settings).await;
     database.sql().run(&insert_event_sql("order")).await;
     relay.wait_status("the delivery", |it| it["sinks"][0]["delivered"] == 1).await;
 }
