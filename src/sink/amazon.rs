@@ -1,0 +1,159 @@
+//! Implements the sinks for Amazon SQS and SNS. The shared driver in `sink::request` forms and schedules their batches.
+//!
+//! An event counts as delivered only if the response lists its entry as successful, with a message ID. No failure quotes the
+//! service's error message, which can contain the payload or the session token.
+//!
+//! - `message` converts an event, and checks the limits that all queues and topics have.
+//! - `sqs` and `sns` encode the requests, and `response` parses the responses with the help of `xml`.
+//! - `error` classifies the services' error codes.
+//! - `region` derives endpoints and ARNs.
+//! - `transport` signs and posts a request.
+//! - `client` offers the operations of both services, and caches queue URLs and size limits.
+//! - `batch` sends a batch, and splits one that is refused as a whole.
+//! - `check` inspects the queues or topics for `pgoutbox check`.
+
+mod message;
+mod sqs;
+mod sns;
+mod xml;
+mod response;
+mod error;
+mod region;
+mod transport;
+mod client;
+mod batch;
+mod check;
+#[cfg(feature = "internals")]
+pub mod fuzz;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::client::{AmazonClient, DEFAULT_TOPIC_LIMIT_BYTES, SendResult};
+use self::error::ErrorCause;
+use self::message::Message;
+use super::request::{BatchEntry, Connection, Connector, Reply, RequestSink, SinkContext};
+use super::{Mailbox, ProbeDetails};
+use crate::config::{AmazonConfig, BodyEncoding};
+use crate::net::aws::CredentialCache;
+use crate::primitives::failure::{Failure, FailureScope};
+use crate::routing::RoutedEvent;
+
+/// What an attribute adds to its header's name and value: its type, or the JSON syntax if headers are combined.
+const ATTRIBUTE_OVERHEAD_BYTES: usize = 32;
+
+/// Starts the sink. `destinations` are the queues or topics with fixed names, which a probe inspects.
+pub(super) async fn start(
+    config: &AmazonConfig,
+    destinations: Vec<String>,
+    context: SinkContext<'_>,
+) -> Result<RequestSink, Failure> {
+    let connector = AmazonConnector {
+        config: config.clone(),
+        credentials: Arc::new(CredentialCache::new(&config.aws_iam)),
+        probed_destinations: context.is_probe.then_some(destinations),
+        mailbox: context.mailbox.clone(),
+    };
+    RequestSink::start(connector, context).await
+}
+
+struct AmazonConnector {
+    config: AmazonConfig,
+    credentials: Arc<CredentialCache>,
+    /// This is `None` unless the start is a probe. In a running relay, a missing queue must not keep the sink from connecting.
+    probed_destinations: Option<Vec<String>>,
+    /// A failed probe reports here which destination is at fault.
+    mailbox: Mailbox,
+}
+
+impl Connector for AmazonConnector {
+    type Connection = AmazonConnection;
+
+    const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
+    const SENDS_MESSAGE_KEY: bool = true;
+    const MAX_BATCH_EVENTS: usize = 10;
+    const MAX_BATCH_BYTES: usize = DEFAULT_TOPIC_LIMIT_BYTES;
+
+    fn message_bytes(&self, event: &RoutedEvent) -> usize {
+        let value_bytes = event.value.as_deref().unwrap_or_default().len();
+        let mut bytes = match self.config.body {
+            BodyEncoding::Text => value_bytes,
+            BodyEncoding::Base64 => value_bytes.div_ceil(3) * 4,
+        };
+        for (name, value) in event.headers.iter() {
+            bytes += name.len() + value.map_or(0, Bytes::len) + ATTRIBUTE_OVERHEAD_BYTES;
+        }
+        bytes
+    }
+
+    fn concurrency(&self) -> usize {
+        self.config.concurrency
+    }
+
+    async fn connect(&self) -> Result<AmazonConnection, Failure> {
+        let client = AmazonClient::connect(&self.config, &self.credentials).await?;
+        let details = match &self.probed_destinations {
+            Some(names) => check::inspect(&client, names, &self.mailbox).await?,
+            None => ProbeDetails::default(),
+        };
+        Ok(AmazonConnection { client, details })
+    }
+}
+
+struct AmazonConnection {
+    client: AmazonClient,
+    details: ProbeDetails,
+}
+
+impl Connection for AmazonConnection {
+    async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
+        let mut replies = self.send_batch(&[BatchEntry { event, deduplication_id }]).await;
+        replies.pop().unwrap_or_else(missing_reply)
+    }
+
+    async fn send_batch(&self, entries: &[BatchEntry<'_>]) -> Vec<Reply> {
+        let Some(first) = entries.first() else { return Vec::new() };
+        let destination = first.event.destination.name();
+
+        // For each entry, this has the reason why it cannot be sent, or `None` if it is among the messages.
+        let mut rejections = Vec::with_capacity(entries.len());
+        let mut messages = Vec::with_capacity(entries.len());
+        for entry in entries {
+            match Message::new(&self.client.config, entry.event, entry.deduplication_id) {
+                Ok(message) => {
+                    messages.push(message);
+                    rejections.push(None);
+                }
+                Err(failure) => rejections.push(Some(failure)),
+            }
+        }
+
+        let mut results = batch::send(&self.client, &destination, &messages).await.into_iter();
+        let mut replies = Vec::with_capacity(entries.len());
+        for rejection in rejections {
+            replies.push(match rejection {
+                Some(failure) => Reply::Failed(failure),
+                None => results.next().map_or_else(missing_reply, into_reply),
+            });
+        }
+        replies
+    }
+
+    async fn inspect(&self) -> ProbeDetails {
+        self.details.clone()
+    }
+}
+
+fn into_reply(result: SendResult) -> Reply {
+    let Err(failure) = result else { return Reply::Accepted };
+    // Connecting waits until there are credentials and a reachable endpoint. It cannot tell whether AWS accepts the credentials.
+    let must_reconnect = failure.scope() == FailureScope::Sink
+        && ErrorCause::of(&failure) != ErrorCause::Credentials;
+    if must_reconnect { Reply::Unreachable(failure) } else { Reply::Failed(failure) }
+}
+
+/// Stands in for a result that a bug has left out, so that the event is sent again.
+fn missing_reply() -> Reply {
+    Reply::unconfirmed(Failure::transient("the request has no result for the event"))
+}

@@ -1,0 +1,204 @@
+//! Classifies the errors of SQS and SNS by their codes. The status says little: throttling and a missing queue can both be 400.
+//!
+//! An event is poison only if the code proves that it is at fault, because a route with `refused: drop` then discards it.
+
+use crate::config::AmazonService;
+use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
+
+/// What an error code means to the sink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ErrorCause {
+    Throttled,
+    /// The queue or topic does not exist.
+    Missing,
+    AccessDenied,
+    /// The destination's KMS key cannot be used.
+    EncryptionKey,
+    /// The credentials or the signature are expired or invalid.
+    Credentials,
+    InvalidContents,
+    TooLong,
+    /// Something in the request is invalid. That may be a message's size, but also the destination's name or settings.
+    InvalidParameter,
+    Other,
+}
+
+impl ErrorCause {
+    pub(super) fn of(failure: &Failure) -> Self {
+        failure.error_code().map_or(Self::Other, Self::from_code)
+    }
+
+    /// Whether a batch that was refused as a whole may contain messages that are acceptable alone.
+    pub(super) fn depends_on_messages(self) -> bool {
+        matches!(self, Self::InvalidContents | Self::TooLong | Self::InvalidParameter)
+    }
+
+    /// Accepts current and legacy codes. A response without a code has one such as `HTTP_429`.
+    fn from_code(code: &str) -> Self {
+        match code.trim_start_matches("AWS.SimpleQueueService.").trim_end_matches("Exception") {
+            "RequestThrottled"
+            | "Throttling"
+            | "Throttled"
+            | "TooManyRequests"
+            | "RequestLimitExceeded"
+            | "KmsThrottled"
+            | "KMSThrottling"
+            | "KMS.Throttling"
+            | "HTTP_429" => Self::Throttled,
+            "QueueDoesNotExist" | "NonExistentQueue" | "NotFound" => Self::Missing,
+            "AccessDenied" | "AuthorizationError" | "NotAuthorized" => Self::AccessDenied,
+            "ExpiredToken"
+            | "RequestExpired"
+            | "InvalidClientTokenId"
+            | "InvalidAccessKeyId"
+            | "UnrecognizedClient"
+            | "InvalidSecurity"
+            | "InvalidSignature"
+            | "IncompleteSignature"
+            | "SignatureDoesNotMatch"
+            | "MissingAuthenticationToken" => Self::Credentials,
+            "InvalidMessageContents" => Self::InvalidContents,
+            "BatchRequestTooLong" => Self::TooLong,
+            "InvalidParameter"
+            | "InvalidParameterValue"
+            | "InvalidParameterCombination"
+            | "ParameterValueInvalid"
+            | "InvalidAttributeName"
+            | "InvalidAttributeValue"
+            | "MissingParameter"
+            | "MissingRequiredParameter"
+            | "Validation"
+            | "ValidationError"
+            | "HTTP_413" => Self::InvalidParameter,
+            code if code.starts_with("Kms") || code.starts_with("KMS") => Self::EncryptionKey,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// An operation on one queue or topic.
+#[derive(Clone, Copy)]
+pub(super) struct Operation<'a> {
+    pub service: AmazonService,
+    /// The name in the API, such as `SendMessageBatch`.
+    pub action: &'static str,
+    pub region: &'a str,
+    pub destination: &'a str,
+}
+
+impl Operation<'_> {
+    pub(super) fn sends_messages(self) -> bool {
+        self.action.ends_with("Batch")
+    }
+
+    /// Builds the failure for the error of a request or an entry. `is_server_fault` stands for a 5xx status, or an entry without
+    /// `SenderFault`. If a request with several messages fails as poison, the caller must find out which one is at fault.
+    pub(super) fn failure(self, code: &str, is_server_fault: bool) -> Failure {
+        let Self { service, action, region, destination } = self;
+        let word = service.name_rules().word;
+        let subject = format!("{word} `{destination}`");
+
+        let failure = match ErrorCause::from_code(code) {
+            ErrorCause::Throttled => Failure::transient(format!("AWS throttles the requests for {subject}"))
+                .fix("wait: the relay slows down and retries; for more throughput, raise the quota")
+                .with_kind(FailureKind::Throttled),
+            ErrorCause::Missing => Failure::fixable(format!("{subject} does not exist in `{region}`"))
+                .fix(format!("create the {word}, or correct the route's `{word}` or the sink's region and `account`")),
+            ErrorCause::AccessDenied => {
+                // IAM has no separate permissions for batches.
+                let permission = format!("{}:{}", service.key(), action.trim_end_matches("Batch"));
+                Failure::fixable(format!("access to {subject} is denied"))
+                    .fix(format!("allow `{permission}` on the {word} for the relay's IAM identity"))
+            }
+            ErrorCause::EncryptionKey => Failure::fixable(format!("the KMS key of {subject} cannot be used"))
+                .fix("enable the key, and allow the relay `kms:GenerateDataKey` and `kms:Decrypt`"),
+            ErrorCause::Credentials => Failure::fixable("AWS rejects the relay's credentials or signature")
+                .fix("renew the AWS credentials, and check the region and this machine's clock")
+                .with_scope(FailureScope::Sink),
+            _ if is_server_fault => {
+                let failure = Failure::transient(format!("`{action}` failed for {subject}"))
+                    .fix("check the service's health; the relay keeps retrying")
+                    .with_scope(FailureScope::Unknown);
+                if self.sends_messages() { failure.in_doubt() } else { failure }
+            }
+            ErrorCause::InvalidContents if self.sends_messages() => {
+                Failure::new(FailureClass::Poison, format!("{subject} rejects the event's characters"))
+                    .fix("set the sink's `body: base64`, or skip the event")
+            }
+            ErrorCause::TooLong if self.sends_messages() => too_large(format!("the event is too large for {subject}")),
+            _ if self.sends_messages() => Failure::fixable(format!("`{action}` was refused for {subject}"))
+                .fix(format!("check the {word}'s `MaximumMessageSize`, the event's headers, and the sink's `endpoint`, region and `account`"))
+                .with_scope(FailureScope::Unknown),
+            _ => Failure::fixable(format!("`{action}` was refused for {subject}"))
+                .fix("check the sink's `endpoint`, region and `account`"),
+        };
+        failure.code(code)
+    }
+
+    /// Builds the failure for a request or an entry without a usable response.
+    pub(super) fn unanswered(self, reason: &str) -> Failure {
+        let Self { action, destination, .. } = self;
+        let failure = Failure::transient(format!(
+            "`{action}` for `{destination}` got no valid response: {reason}"
+        ))
+        .fix("check the network and the sink's `endpoint`, or raise its `timeout`");
+        if self.sends_messages() {
+            failure.unacknowledged().with_scope(FailureScope::Unknown)
+        } else {
+            failure.code("unconfirmed").with_kind(FailureKind::TimedOut)
+        }
+    }
+}
+
+/// Builds the failure for an event that exceeds its destination's size limit.
+pub(super) fn too_large(message: String) -> Failure {
+    Failure::new(FailureClass::Poison, message)
+        .fix("raise the `MaximumMessageSize` of the queue or topic, or skip the event")
+}
+
+pub(super) fn is_access_denied(failure: &Failure) -> bool {
+    ErrorCause::of(failure) == ErrorCause::AccessDenied
+}
+
+pub(super) fn is_missing(failure: &Failure) -> bool {
+    ErrorCause::of(failure) == ErrorCause::Missing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEND: Operation<'_> = Operation {
+        service: AmazonService::Sqs,
+        action: "SendMessageBatch",
+        region: "eu-west-1",
+        destination: "mail",
+    };
+
+    #[test]
+    fn the_code_decides_what_is_at_fault() {
+        use FailureClass::{Fixable, Poison, Transient};
+
+        for (code, is_server_fault, class, scope) in [
+            ("KMS.ThrottlingException", false, Transient, FailureScope::Destination),
+            ("KmsDisabled", false, Fixable, FailureScope::Destination),
+            ("AWS.SimpleQueueService.NonExistentQueue", false, Fixable, FailureScope::Destination),
+            ("ExpiredTokenException", false, Fixable, FailureScope::Sink),
+            ("InvalidParameter", false, Fixable, FailureScope::Unknown),
+            ("HTTP_413", false, Fixable, FailureScope::Unknown),
+            ("InvalidMessageContents", false, Poison, FailureScope::Event),
+            ("InvalidMessageContents", true, Transient, FailureScope::Unknown),
+        ] {
+            let failure = SEND.failure(code, is_server_fault);
+            assert_eq!((failure.class(), failure.scope()), (class, scope), "{code}");
+            assert_eq!(failure.is_in_doubt(), is_server_fault, "{code}");
+        }
+    }
+
+    #[test]
+    fn a_failed_lookup_says_nothing_about_an_event() {
+        let lookup = Operation { action: "GetQueueUrl", ..SEND };
+        assert!(!lookup.failure("InvalidMessageContents", false).is_caused_by_event());
+        assert!(!lookup.unanswered("timed out").is_in_doubt());
+    }
+}
