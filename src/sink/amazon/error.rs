@@ -99,36 +99,54 @@ impl Operation<'_> {
         let subject = format!("{word} `{destination}`");
 
         let failure = match ErrorCause::from_code(code) {
-            ErrorCause::Throttled => Failure::transient(format!("AWS throttles the requests for {subject}"))
-                .fix("wait: the relay slows down and retries; for more throughput, raise the quota")
-                .with_kind(FailureKind::Throttled),
-            ErrorCause::Missing => Failure::fixable(format!("{subject} does not exist in `{region}`"))
-                .fix(format!("create the {word}, or correct the route's `{word}` or the sink's region and `account`")),
+            ErrorCause::Throttled => Failure::transient(format!(
+                "AWS throttles the requests for {subject}"
+            ))
+            .fix("wait: the relay slows down and retries; for more throughput, raise the quota")
+            .with_kind(FailureKind::Throttled),
+            ErrorCause::Missing => {
+                Failure::fixable(format!("{subject} does not exist in `{region}`")).fix(format!(
+                    "create the {word}, or correct the route's `{word}` \
+                     or the sink's region and `account`"
+                ))
+            }
             ErrorCause::AccessDenied => {
                 // IAM has no separate permissions for batches.
                 let permission = format!("{}:{}", service.key(), action.trim_end_matches("Batch"));
                 Failure::fixable(format!("access to {subject} is denied"))
                     .fix(format!("allow `{permission}` on the {word} for the relay's IAM identity"))
             }
-            ErrorCause::EncryptionKey => Failure::fixable(format!("the KMS key of {subject} cannot be used"))
-                .fix("enable the key, and allow the relay `kms:GenerateDataKey` and `kms:Decrypt`"),
-            ErrorCause::Credentials => Failure::fixable("AWS rejects the relay's credentials or signature")
-                .fix("renew the AWS credentials, and check the region and this machine's clock")
-                .with_scope(FailureScope::Sink),
+            ErrorCause::EncryptionKey => {
+                Failure::fixable(format!("the KMS key of {subject} cannot be used"))
+                    .fix("enable the key, and allow `kms:GenerateDataKey` and `kms:Decrypt`")
+            }
+            ErrorCause::Credentials => {
+                Failure::fixable("AWS rejects the relay's credentials or signature")
+                    .fix("renew the AWS credentials, and check the region and this machine's clock")
+                    .with_scope(FailureScope::Sink)
+            }
             _ if is_server_fault => {
                 let failure = Failure::transient(format!("`{action}` failed for {subject}"))
                     .fix("check the service's health; the relay keeps retrying")
                     .with_scope(FailureScope::Unknown);
                 if self.sends_messages() { failure.in_doubt() } else { failure }
             }
-            ErrorCause::InvalidContents if self.sends_messages() => {
-                Failure::new(FailureClass::Poison, format!("{subject} rejects the event's characters"))
-                    .fix("set the sink's `body: base64`, or skip the event")
+            ErrorCause::InvalidContents if self.sends_messages() => Failure::new(
+                FailureClass::Poison,
+                format!("{subject} rejects the event's characters"),
+            )
+            .fix("set the sink's `body: base64`, or skip the event"),
+            ErrorCause::TooLong if self.sends_messages() => {
+                too_large(format!("the event is too large for {subject}"))
             }
-            ErrorCause::TooLong if self.sends_messages() => too_large(format!("the event is too large for {subject}")),
-            _ if self.sends_messages() => Failure::fixable(format!("`{action}` was refused for {subject}"))
-                .fix(format!("check the {word}'s `MaximumMessageSize`, the event's headers, and the sink's `endpoint`, region and `account`"))
-                .with_scope(FailureScope::Unknown),
+            _ if self.sends_messages() => {
+                Failure::fixable(format!("`{action}` was refused for {subject}"))
+                    .fix(format!(
+                        "check the {word}'s `MaximumMessageSize`, the event's headers, \
+                     and the sink's `endpoint`, region and `account`"
+                    ))
+                    .with_scope(FailureScope::Unknown)
+            }
             _ => Failure::fixable(format!("`{action}` was refused for {subject}"))
                 .fix("check the sink's `endpoint`, region and `account`"),
         };
