@@ -220,7 +220,7 @@ pub trait SinkClient: Debug + Send + Sync {
     }
 
     /// Returns the most events in one request, for a sink with a [`SinkClient::concurrency`]. The relay enqueues up to this many
-    /// events of one destination in a row, so the sink should not form its requests before [`SinkClient::end_batch`]. It reports
+    /// events of one destination and then calls [`SinkClient::end_batch`]. The sink sends them apart from all others, and reports
     /// their outcomes with [`Report::of_request`].
     fn batch_size(&self) -> usize {
         1

@@ -94,17 +94,22 @@ impl<C: Connector> RequestDriver<C> {
         let mut closed = pin!(connection.closed());
         let mut reports = Vec::new();
         loop {
-            if !must_reconnect {
-                let events = self.inbox.take(self.connector.concurrency() - events_in_flight);
+            let max_events = if must_reconnect { 0 } else { self.connector.concurrency() };
+            while events_in_flight < max_events {
+                let events = self.inbox.take(max_events - events_in_flight);
+                if events.is_empty() {
+                    break;
+                }
                 events_in_flight += events.len();
-                if C::MAX_BATCH_EVENTS > 1 {
-                    for batch in form_batches(&self.connector, events) {
-                        batches.push(self.send_batch(connection, batch));
-                    }
-                } else {
+                if C::MAX_BATCH_EVENTS == 1 {
                     for (id, event) in events {
                         singles.push(self.send(connection, id, event));
                     }
+                    // Without batches, the inbox hands over everything at once.
+                    break;
+                }
+                for batch in form_batches(&self.connector, events) {
+                    batches.push(self.send_batch(connection, batch));
                 }
             }
             self.inbox.mailbox.put_all(reports.drain(..));

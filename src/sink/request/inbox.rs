@@ -36,6 +36,9 @@ struct InboxState {
     /// How many events at the back of the queue wait for [`RequestInbox::flush`]. The driver runs in parallel with the relay,
     /// and would otherwise send the first events of a batch while the relay still pushes the rest. It stays 0 without batches.
     unflushed_events: usize,
+    /// How many of the queued events each flush has covered, oldest first. The driver takes these groups separately, because
+    /// the relay keeps events that are likely to fail out of the batches of others. It stays empty without batches.
+    flushed_groups: VecDeque<usize>,
     /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
     /// The count covers all reports up to the last opening, and so includes the reset of the closing before it. If the relay
     /// pushed an event and only then took that reset, it would enqueue the event a second time.
@@ -44,6 +47,24 @@ struct InboxState {
     must_report_room: bool,
     /// Whether the driver was told to end once it is idle.
     is_finishing: bool,
+}
+
+impl InboxState {
+    fn flush(&mut self) {
+        if self.unflushed_events > 0 {
+            self.flushed_groups.push_back(self.unflushed_events);
+            self.unflushed_events = 0;
+        }
+    }
+
+    /// Deducts up to `max_events` from the oldest flushed group, and returns how many it has deducted.
+    fn take_from_oldest_group(&mut self, max_events: usize) -> usize {
+        let Some(group_size) = self.flushed_groups.pop_front() else { return 0 };
+        if group_size > max_events {
+            self.flushed_groups.push_front(group_size - max_events);
+        }
+        group_size.min(max_events)
+    }
 }
 
 impl RequestInbox {
@@ -81,7 +102,7 @@ impl RequestInbox {
     /// Lets the driver take all queued events, and wakes it.
     pub(super) fn flush(&self) {
         if self.batch_size > 1 {
-            self.state.lock().unflushed_events = 0;
+            self.state.lock().flush();
         }
         self.work_available.notify_one();
     }
@@ -91,10 +112,14 @@ impl RequestInbox {
         self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }
 
-    /// Removes the oldest events from the queue, for the driver to send.
+    /// Removes the oldest events from the queue, for the driver to send. With batches, they are all from one flush.
     pub(super) fn take(&self, max_events: usize) -> Vec<(DeliveryId, RoutedEvent)> {
         let mut state = self.state.lock();
-        let count = max_events.min(state.queue.len() - state.unflushed_events);
+        let count = if self.batch_size > 1 {
+            state.take_from_oldest_group(max_events)
+        } else {
+            max_events.min(state.queue.len())
+        };
         if count > 0 && state.must_report_room {
             state.must_report_room = false;
             self.mailbox.put(Report::Room);
@@ -119,6 +144,7 @@ impl RequestInbox {
         let mut state = self.state.lock();
         state.required_reports = None;
         state.unflushed_events = 0;
+        state.flushed_groups.clear();
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
         // `Withdrawn` lists the deliveries that never reached the receiver. A reset must name a pace, which limits the events in
         // flight per lane. The pace has no effect on these sinks, whose limit is always one.
@@ -129,7 +155,7 @@ impl RequestInbox {
     pub(super) fn finish(&self) -> bool {
         let mut state = self.state.lock();
         state.is_finishing = true;
-        state.unflushed_events = 0;
+        state.flush();
         self.work_available.notify_one();
         state.required_reports.is_some()
     }

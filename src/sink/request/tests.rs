@@ -96,6 +96,20 @@ async fn batches_stay_full_when_replies_arrive_while_the_relay_enqueues() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_that_the_relay_has_ended_separately_are_not_merged() {
+    let mut fixture = Fixture::start().await;
+    for numbers in [0..1, 1..11, 11..14] {
+        fixture.enqueue(numbers);
+        fixture.sink.end_batch();
+    }
+    run_until_idle().await;
+
+    let requests = mem::take(&mut *fixture.receiver.0.lock());
+    let sizes: Vec<usize> = requests.iter().map(|it| it.deduplication_ids.len()).collect();
+    assert_eq!(sizes, [1, 10, 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_entry_has_its_own_outcome_and_retry_after() {
     let mut fixture = Fixture::start().await;
     let busy = Failure::transient("busy").with_retry_after(Duration::from_secs(20));

@@ -481,11 +481,16 @@ impl SinkDispatcher {
             self.order.pop_ready();
         }
 
-        let mut has_sent = false;
+        let mut must_end_batch = false;
         while slots.start_next(now, |id| self.enqueue(id, now)) {
-            has_sent = true;
+            if self.sink.batch_size() > 1 {
+                // Each request is ended separately, or a probe could join a batch of healthy events and make them fail too.
+                self.sink.end_batch();
+            } else {
+                must_end_batch = true;
+            }
         }
-        if has_sent {
+        if must_end_batch {
             self.sink.end_batch();
         }
         self.slots = Some(slots);

@@ -68,8 +68,8 @@ pub(super) struct RequestSlots {
     destinations: HashMap<Destination, DestinationSlots, FixedState>,
     /// The destinations with queued deliveries, in round-robin order.
     turns: VecDeque<Destination>,
-    /// The request of each delivery in flight. Those of a batch share one, whose slot is freed with its last reference.
-    in_flight: HashMap<DeliveryId, Arc<SlotRequest>, FixedState>,
+    /// The request of each delivery in flight. Those of a batch have copies of the same one.
+    in_flight: HashMap<DeliveryId, SlotRequest, FixedState>,
     requests_in_flight: usize,
     risky_in_flight: usize,
     /// How many destinations have begun to fail since the last success.
@@ -127,8 +127,10 @@ struct SlotQueue {
     in_flight: usize,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct SlotRequest {
+    /// Has one reference for each delivery of the batch that is still in flight. A single delivery has `None`, to save the allocation.
+    batch_members: Option<Arc<()>>,
     destination: Destination,
     is_probe: bool,
     is_risky: bool,
@@ -301,16 +303,18 @@ impl RequestSlots {
         }
 
         let Some(destination) = self.turns.remove(turn) else { return false };
-        let request = Arc::new(SlotRequest { destination, is_probe, is_risky, started_at: now });
+        let batch_members = (sent > 1).then(|| Arc::new(()));
+        let request =
+            SlotRequest { batch_members, destination, is_probe, is_risky, started_at: now };
         for id in queue.queued.drain(..sent) {
-            self.in_flight.insert(id, Arc::clone(&request));
+            self.in_flight.insert(id, request.clone());
         }
         queue.in_flight += 1;
         slots.last_was_probe = is_probe;
         slots.limit.on_start(now);
         self.limit.on_start(now);
         if slots.has_queued() {
-            self.turns.push_back(request.destination.clone());
+            self.turns.push_back(request.destination);
         }
 
         self.requests_in_flight += 1;
@@ -360,9 +364,10 @@ impl RequestSlots {
     }
 
     /// Ends a delivery without adapting the limits, and frees its slot unless the rest of its batch is still in flight.
-    fn release(&mut self, id: DeliveryId) -> Option<Arc<SlotRequest>> {
+    fn release(&mut self, id: DeliveryId) -> Option<SlotRequest> {
         let request = self.in_flight.remove(&id)?;
-        let is_last_of_batch = Arc::strong_count(&request) == 1;
+        let is_last_of_batch =
+            request.batch_members.as_ref().is_none_or(|members| Arc::strong_count(members) == 1);
         if is_last_of_batch {
             self.requests_in_flight -= 1;
             if request.is_risky {
@@ -373,7 +378,7 @@ impl RequestSlots {
         Some(request)
     }
 
-    /// Ends the deliveries that the sink has sent in one request, and adapts the limits once. The sink may have split or merged the
+    /// Ends the deliveries that the sink has sent in one request, and adapts the limits once. The sink may have split the
     /// batches that were started here.
     pub(super) fn finish_batch(
         &mut self,
@@ -543,7 +548,7 @@ impl DestinationSlots {
         let is_ready =
             |queue: &SlotQueue, limit| !queue.queued.is_empty() && queue.in_flight < limit;
         let has_first = is_ready(&self.first_attempts, limit) && (admits_risky || !self.is_failing);
-        // The sink would merge single probes into one batch again if they started together.
+        // A single probe uses as much of the quota as a full batch, so only one is in flight.
         let max_probes = if self.has_probe_failed { 1 } else { limit.div_ceil(2) };
         let has_probe = is_ready(&self.probes, max_probes) && admits_risky;
         match (has_first, has_probe) {
