@@ -9,6 +9,7 @@
 //! | `auto_creation` | Tests the creation of missing topics, exchanges and queues |
 //! | `subscribers` | Tests RabbitMQ queues that are deleted, unbound or full, beside healthy ones |
 //! | `amazon_emulated` | Tests SQS and SNS on emulators |
+//! | `amazon_scripted` | Tests SQS and SNS against scripted responses |
 //! | `conformance` | Tests the guarantees that every sink must keep |
 //! | `degraded` | Tests destinations that hang, throttle or fail for some keys |
 //! | `last_record` | Tests that each key's last record is its newest event, even after redeliveries |
@@ -22,6 +23,7 @@ pub(crate) mod mixed;
 pub(crate) mod auto_creation;
 pub(crate) mod subscribers;
 mod amazon_emulated;
+mod amazon_scripted;
 mod conformance;
 mod degraded;
 mod driver;

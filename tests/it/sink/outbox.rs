@@ -39,7 +39,7 @@ impl SinkOutbox {
         Box::pin(Self::create_with_environment(database, sink, route, &[])).await
     }
 
-    async fn create_with_environment(
+    pub(super) async fn create_with_environment(
         database: Database,
         sink: Value,
         route: Value,

@@ -1,0 +1,43 @@
+//! Tests the SQS and SNS sinks against a server whose responses each test scripts.
+//!
+//! Each event has a number in its payload. `database.insert` takes an aggregate type, a key and that number, and `insert_many`
+//! spreads a range of numbers over 20 keys. `wait_settled_with_parked` takes the numbers that must then be parked.
+
+mod wire;
+mod server;
+mod responses;
+mod credentials;
+mod limits;
+mod commands;
+
+use serde_json::{Value, json};
+
+use super::outbox::SinkOutbox;
+use crate::common::amazon::{DUMMY_AWS_ENVIRONMENT, Service};
+use crate::support::{Database, Server};
+use server::ScriptedServer;
+use wire::ACCOUNT;
+
+/// The queue or topic to which [`set_up`] routes every event.
+const ORDERS: &str = "order.fifo";
+
+async fn set_up(service: Service) -> (ScriptedServer, SinkOutbox) {
+    let route = match service {
+        Service::Sqs => json!({"queue": ORDERS}),
+        Service::Sns => json!({"topic": ORDERS}),
+    };
+    set_up_with_route(service, route).await
+}
+
+/// Starts a server, and creates an outbox whose sink `out` delivers to it with dummy credentials.
+async fn set_up_with_route(service: Service, route: Value) -> (ScriptedServer, SinkOutbox) {
+    let server = ScriptedServer::start().await;
+    let sink = match service {
+        Service::Sqs => json!({"sqs": {"endpoint": server.url}}),
+        Service::Sns => json!({"sns": {"endpoint": server.url, "account": ACCOUNT}}),
+    };
+    let database = Database::create(Server::Newest, "amazon").await;
+    let outbox =
+        SinkOutbox::create_with_environment(database, sink, route, &DUMMY_AWS_ENVIRONMENT).await;
+    (server, outbox)
+}

@@ -1,0 +1,88 @@
+//! Tests that the sink replaces expiring credentials without a restart. They come from a profile's `credential_process`.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use super::server::Answer;
+use super::{ORDERS, set_up};
+use crate::common::amazon::Service;
+use crate::support::{Relay, Settings, wait_until};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_are_refreshed_before_the_service_rejects_them() {
+    let (server, mut outbox) = set_up(Service::Sqs).await;
+    let process = CredentialProcess::install(&mut outbox.settings);
+    process.provide("OLD", "6 seconds");
+    let _relay = Relay::start(&outbox.settings);
+    outbox.database.insert("order", "a", 0).await;
+    let first = wait_until("the first batch", async || server.batches().pop()).await;
+    assert_eq!(first.key_id, "OLD");
+
+    process.provide("NEW", "1 day");
+    let refreshed = wait_until("a batch with the new credentials", async || {
+        outbox.database.insert("order", "a", 1).await;
+        server.batches().pop().filter(|batch| batch.key_id == "NEW")
+    })
+    .await;
+    assert_eq!(refreshed.session_token, "hush-NEW");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_wait_until_rejected_credentials_are_renewed() {
+    let (server, mut outbox) = set_up(Service::Sqs).await;
+    let process = CredentialProcess::install(&mut outbox.settings);
+    process.provide("OLD", "1 day");
+    server.answer_with(|call| {
+        if call.key_id == "NEW" {
+            Answer::accept_all(call)
+        } else {
+            Answer::Error(403, "ExpiredToken")
+        }
+    });
+    let mut relay =
+        Relay::streaming(&outbox.settings.clone().with("routes.0.refused", "drop")).await;
+    outbox.database.insert("order", "a", 0).await;
+    outbox.database.insert("order", "a", 1).await;
+    relay.wait_for_log(&["AWS rejects the relay's credentials"]).await;
+
+    process.provide("NEW", "1 day");
+    outbox.wait_settled_with_parked([]).await;
+    assert_eq!(server.numbers(ORDERS), [0, 1]);
+    assert!(!relay.log().contains("hush"));
+}
+
+/// A shell script that prints dummy credentials. Their secret parts contain `hush`.
+struct CredentialProcess {
+    dir: TempDir,
+}
+
+impl CredentialProcess {
+    /// Makes the script the source of credentials in `settings`.
+    fn install(settings: &mut Settings) -> Self {
+        let dir = TempDir::new().unwrap();
+        let config = dir.path().join("config");
+        let script = dir.path().join("script");
+        fs::write(&config, format!("[default]\ncredential_process = sh {}\n", script.display()))
+            .unwrap();
+        settings.environment.extend([
+            // Keys in the environment take precedence over the profile, unless they are empty.
+            ("AWS_ACCESS_KEY_ID", String::new()),
+            ("AWS_SECRET_ACCESS_KEY", String::new()),
+            ("AWS_PROFILE", "default".to_owned()),
+            ("AWS_CONFIG_FILE", config.display().to_string()),
+        ]);
+        Self { dir }
+    }
+
+    /// Atomically replaces the script. The credentials expire `lifetime` after each lookup, in the syntax of `date`.
+    fn provide(&self, key_id: &str, lifetime: &str) {
+        let script = format!(
+            r#"printf '{{"Version": 1, "AccessKeyId": "{key_id}", "SecretAccessKey": "hush",
+                "SessionToken": "hush-{key_id}", "Expiration": "%s"}}' "$(date -u -d '{lifetime}' +%FT%TZ)""#
+        );
+        let draft = self.dir.path().join("draft");
+        fs::write(&draft, script).unwrap();
+        fs::rename(draft, self.dir.path().join("script")).unwrap();
+    }
+}
