@@ -91,8 +91,9 @@ fn the_documented_defaults_match_the_parser() {
     let text = config_text(
         &format!("{SLOT_LINE}    messages: [{{prefix: a}}]\n"),
         "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}, \
-         c: {http: {url: http://h}}, d: {nats: {servers: h}}}\n\
-         routes: [{match: {x: y}, sink: a}, {match: {x: c}, sink: c}, {match: {x: d}, sink: d}, {sink: b}]\n",
+         c: {http: {url: http://h}}, d: {nats: {servers: h}}, e: {sqs: {}}}\n\
+         routes: [{match: {x: y}, sink: a}, {match: {x: c}, sink: c}, {match: {x: d}, sink: d}, \
+         {match: {x: e}, sink: e, queue: q}, {sink: b}]\n",
     );
     let shown: Value = serde_saphyr::from_str(&parse(&text).unwrap().redacted_yaml).unwrap();
 
