@@ -39,8 +39,6 @@ pub(super) struct RouteDefaults {
     headers: [(&'static str, &'static str); 2],
     /// The column that holds additional headers, if there is one by default.
     headers_from: Option<&'static str>,
-    /// The number of headers that the source adds to a late row that a sweep has found.
-    sweep_headers: usize,
 }
 
 /// The defaults for PostgreSQL, which follow Debezium's outbox `EventRouter`.
@@ -48,15 +46,12 @@ pub(super) const POSTGRES_DEFAULTS: RouteDefaults = RouteDefaults {
     destination: "outbox.event.${aggregate_type}",
     headers: [("id", "${id}"), ("eventType", "${event_type}")],
     headers_from: None,
-    sweep_headers: 0,
 };
 
 pub(super) const CASSANDRA_DEFAULTS: RouteDefaults = RouteDefaults {
     destination: "${aggregate_type}",
     headers: [("id", "${id}"), ("payload_version", "${payload_version}")],
     headers_from: Some("headers"),
-    // These are `pgoutbox-late` and `pgoutbox-sweep`.
-    sweep_headers: 2,
 };
 
 /// The YAML keys of a route, other than `match`, `drop`, `sink`, [`DESTINATION_KEYS`] and [`message::KEYS`].
@@ -349,7 +344,7 @@ fn parse_route(
         trace_context: fields.read("trace_context", parse_trace_context)?,
     };
     if let SinkConfig::Amazon(settings) = sink_config {
-        amazon::check_route(&fields, &route, sink_name, settings, defaults.sweep_headers)?;
+        amazon::check_route(&fields, &route, sink_name, settings)?;
     }
     Ok(route)
 }

@@ -6,13 +6,12 @@ use crate::config::field::Fields;
 use crate::config::{AmazonConfig, BodyEncoding, CloudEventsMode, ConfigError, RouteConfig};
 use crate::schema::RecordPart;
 
-/// Checks `route`, which was parsed from `fields`. `sweep_headers` is the number of headers that a Cassandra source adds to a late row.
+/// Checks `route`, which was parsed from `fields`.
 pub(in crate::config) fn check_route(
     fields: &Fields<'_>,
     route: &RouteConfig,
     sink_name: &str,
     sink: &AmazonConfig,
-    sweep_headers: usize,
 ) -> Result<(), ConfigError> {
     if route.message.makes_tombstones {
         let requirement = format!(
@@ -34,14 +33,10 @@ pub(in crate::config) fn check_route(
         return Err(encoding.invalid(&requirement));
     }
 
-    let header_count = fixed_header_count(route) + sweep_headers;
+    let header_count = fixed_header_count(route);
     if header_count > AmazonConfig::MAX_HEADERS {
-        let mut requirement = format!("sends {header_count} headers");
-        if sweep_headers > 0 {
-            requirement += &format!(", including {sweep_headers} for late rows");
-        }
-        requirement += &format!(
-            ", but sink `{sink_name}` allows {}: remove some, or send them in the body as `extensions` \
+        let requirement = format!(
+            "sends {header_count} headers, but sink `{sink_name}` allows {}: remove some, or send them in the body as `extensions` \
              of `cloudevents` with `mode: structured`",
             AmazonConfig::MAX_HEADERS
         );
