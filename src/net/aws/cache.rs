@@ -6,6 +6,7 @@
 //! | Close to their expiry | Uses them, and starts a lookup. If that fails, they stay in use |
 //! | Missing, expired or rejected by AWS | Waits for a lookup, or during a backoff gets the result of the last one |
 //!
+//! A *lookup* gets credentials from a *provider* of the AWS SDK, such as the environment, a profile or the instance's role.
 //! One lookup runs at a time. It has a task of its own, so that a request's timeout does not cancel it.
 
 #[cfg(test)]

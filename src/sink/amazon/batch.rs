@@ -22,12 +22,12 @@ pub(super) async fn send(
         return Vec::new();
     }
     let attempt = Attempt::new(client.config.timeout);
-    // The lookup comes first, so that its error is not mistaken for one about the messages.
+    // The queue's URL or the topic's ARN is resolved first, so that an error in that step is not mistaken for one about the messages.
     if let Err(failure) = client.address(destination, &attempt).await {
         return vec![Err(failure); messages.len()];
     }
 
-    // A topic's limit also applies to a whole batch, while a queue's does not.
+    // A topic's size limit also applies to a whole batch, while a queue's does not.
     let max_request_bytes = match client.config.service {
         AmazonService::Sqs => usize::MAX,
         AmazonService::Sns => client.cached_size_limit(destination).unwrap_or(usize::MAX),
@@ -40,6 +40,7 @@ pub(super) async fn send(
     let mut results = join_all(requests).await.concat();
     sender.reject_oversized(messages, &mut results).await;
 
+    // A request was repeated after a broken connection. The service may have stored the first one, whatever it answered to the second.
     if sender.attempt.has_lost_response() {
         return results.into_iter().map(|result| result.map_err(Failure::in_doubt)).collect();
     }
@@ -80,8 +81,8 @@ impl BatchSender<'_> {
         results
     }
 
-    /// Turns a parameter error into poison if its message exceeds the destination's size limit. Neither service has a code of
-    /// its own for that. The limit is read again, because an outdated one could condemn a valid event.
+    /// Marks an event as poison if it failed with an invalid parameter, and its message exceeds the destination's size limit. Neither
+    /// service has a specific error code for that. The limit is read again, because an outdated one could reject a valid event.
     async fn reject_oversized(&self, messages: &[Message<'_>], results: &mut [SendResult]) {
         let mut suspects = Vec::new();
         for (message, result) in messages.iter().zip(results) {

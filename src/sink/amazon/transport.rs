@@ -24,7 +24,8 @@ use crate::net::tls;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::sink::http::{CONNECT_FIX, cannot_connect, open_pool};
 
-/// How much larger than its request a response may be. An error can quote the request, and attributes include policies.
+/// How much larger than its request a response may be. An error can quote the request, and the attributes of a queue or topic
+/// include its access policy.
 const MAX_EXTRA_RESPONSE_BYTES: usize = 256 << 10;
 
 pub(super) struct SignedTransport {
@@ -35,7 +36,8 @@ pub(super) struct SignedTransport {
     credentials: Arc<CredentialCache>,
 }
 
-/// What all requests for one batch share, including its lookups and the requests into which it is split.
+/// What all requests for one batch share, including the lookups of its destination's URL and size limit, and the requests
+/// into which it is split.
 pub(super) struct Attempt {
     started_at: Instant,
     timeout: Duration,

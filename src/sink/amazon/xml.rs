@@ -34,7 +34,8 @@ impl<'a> XmlElement<'a> {
     pub(super) fn parse(body: &'a [u8]) -> Option<Self> {
         let text = str::from_utf8(body).ok()?.trim();
 
-        // The decoder takes an error for the end of the document, which could hide a batch's list of failed entries.
+        // The syntax is checked first, because the decoder treats a syntax error as the end of the document.
+        // That could hide a batch's list of failed entries.
         let mut depth = 0;
         for token in Document::new(text) {
             (_, depth) = token.ok()?;

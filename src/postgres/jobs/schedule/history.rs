@@ -1,7 +1,11 @@
 //! Records a schedule table's own columns, to notice when a migration drops one and thereby destroys its pending values.
 //!
+//! A *schedule table* holds events until they are due, when the *mover* task moves them to the outbox. A *loss* records that the
+//! column with a given name was dropped or replaced, so that the pending rows may lack its values.
+//!
 //! A rename keeps a column's number, whereas a dropped and added column gets a new one. All shards share the history. It is JSON in
-//! the row `<set>/<table>/schedule/state` of `pgoutbox.relay`, which earlier releases ignore. Only `init` and the mover write it.
+//! the column `polled` of `pgoutbox.relay`, in the row `<set>/<table>/schedule/state`, which earlier releases ignore. `<set>` is the
+//! name of the set of shards, or else of the slot. Only `init` and the mover write it.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +59,8 @@ struct RecordedColumn {
     number: i16,
     /// The value that `ADD COLUMN` has given to the older rows. PostgreSQL forgets it when the table is rewritten.
     initial_default: Option<String>,
-    /// Whether that value is unknown, because the column has appeared together with a rewrite, as a volatile default causes.
+    /// Whether that value is unknown, because the table was rewritten before the relay first saw the column. Adding a column with a
+    /// volatile default causes such a rewrite.
     is_unsure: bool,
 }
 
@@ -83,7 +88,7 @@ impl ScheduleHistory {
                 if old_name != name
                     && let Some(noticed) = self.losses.get(old_name)
                 {
-                    // The loss follows a rename.
+                    // The column was renamed, so a loss under its old name also applies to the new one.
                     let latest = next.losses.entry(name.clone()).or_default();
                     *latest = (*latest).max(*noticed);
                 }
@@ -196,7 +201,8 @@ impl ScheduleTable {
         names
     }
 
-    /// Whether the outbox's column `name` has lost values here, and a filled-in row cannot be told from the others.
+    /// Whether the outbox's column `name` has lost values in the schedule table, and the new column's initial default is unknown.
+    /// A value that someone has filled in then cannot be told from that default.
     pub(super) fn is_unsure(&self, name: &str) -> bool {
         let ScheduleHistory { columns, losses, .. } = &self.history;
         let names = self.recorded_names(name);

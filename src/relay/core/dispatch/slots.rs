@@ -5,7 +5,7 @@
 //! goes first.
 //!
 //! The sink and each destination have a limit on requests in flight. An overload halves it, and successes raise it again.
-//! Once a limit is at its floor, further overloads add a growing delay between the starts of its requests.
+//! Once a limit is at its floor, further overloads add *spacing*, a growing delay between the starts of its requests.
 //!
 //! - A *probe* is a retry for a failing key. Probes have their own queue and half of each destination's limit, so that they
 //!   never crowd out first attempts.
@@ -19,7 +19,8 @@
 //! few such failures are then *counted*: they do lower the limit.
 //!
 //! For a sink that sends *batches*, a request takes as many deliveries from one queue as fit, and never waits for more. All limits
-//! still count requests, so the lowest allows one full batch. The receivers of such sinks have a *quota* on requests per second.
+//! still count requests, so even a limit of one allows a full batch.
+//! The receivers of such sinks have a *quota* on requests per second.
 //!
 //! The sabotage `FixedConcurrency` lets one destination use all slots, however its requests end.
 
@@ -117,7 +118,7 @@ struct DestinationSlots {
     /// When an overload last lowered `limit`.
     lowered_at: Option<Instant>,
     /// Whether the latest probe has failed. Probes then go one at a time, so that an event which makes its whole request fail
-    /// cannot keep the same companions from being delivered. It is never set for a sink without batches.
+    /// does not fail the other events of its batch on every retry. It is never set for a sink without batches.
     has_probe_failed: bool,
 }
 
@@ -548,7 +549,8 @@ impl DestinationSlots {
         let is_ready =
             |queue: &SlotQueue, limit| !queue.queued.is_empty() && queue.in_flight < limit;
         let has_first = is_ready(&self.first_attempts, limit) && (admits_risky || !self.is_failing);
-        // A single probe uses as much of the quota as a full batch, so only one is in flight.
+        // After a probe has failed, each probe has a request of its own. That uses as much of the quota as a full batch, so only
+        // one may be in flight.
         let max_probes = if self.has_probe_failed { 1 } else { limit.div_ceil(2) };
         let has_probe = is_ready(&self.probes, max_probes) && admits_risky;
         match (has_first, has_probe) {

@@ -1,5 +1,9 @@
 //! Requires proof that replacing a key column has left a row's key unchanged. A table read checks its rows here. For a streamed or
 //! parked row, this module pairs the new key columns with the old ones, and the router compares their values.
+//!
+//! A column's *predecessor* is the column that it replaces. It is *declared* if the setting `former_columns` has the entry `NEW: OLD`,
+//! and *displaced* if events stopped using it while it still existed. A *`null` entry*, `NAME: null`, accepts the rows as they are.
+//! A column's `number` is its `attnum`, and its `index` is its position in the row.
 
 use super::{ColumnResolver, NumberedRow};
 use crate::outbox::ReplacedKey;
@@ -17,8 +21,10 @@ struct OldColumn<'a> {
 }
 
 impl ColumnResolver {
-    /// Fails if a row that was read from the table may have had another key before a replacement. The old column decides while it
-    /// exists. After that, the application must have written the new column itself, or the operator must vouch for the copy, with
+    /// Fails if a row that was read from the table may have had another key before a replacement. While the old column exists,
+    /// the two values are compared.
+    ///
+    /// Once it is dropped, the application must have written the new column itself, or the operator must vouch for the copy, with
     /// `former_columns` or by requesting a resend. Only a `null` entry vouches for a column with a computed default.
     pub fn check_for_changed_keys<'a>(
         &self,
@@ -32,6 +38,7 @@ impl ColumnResolver {
         let rows: Vec<_> = rows.collect();
         let mut unproven = Vec::new();
         for key in keys {
+            // A replacement that an earlier release accepted has no recorded definition, and needs no proof.
             let Some(definition) = self.history.definitions.get(&key.number) else { continue };
             let has_computed_default = self.current.computed_defaults.contains(&key.number);
             let has_default =
@@ -39,8 +46,10 @@ impl ColumnResolver {
             let is_declared = self.config.former_columns.contains_key(key.name);
             let is_vouched_for = (is_declared || is_resend) && !has_computed_default;
             let may_have_changed = |row: TableRow<'_>| {
+                // The application has written the value itself if the column has no default, and the row is newer than its definition.
                 let is_explicit =
                     !has_default && !key.may_precede(row.xid, definition.next_xid as u32);
+                // A trusted row was written after the replacement was complete, so it cannot have had another key.
                 !key.is_trusted(row)
                     && key.differs_from_old(row).unwrap_or(!(is_explicit || is_vouched_for))
             };
@@ -65,6 +74,7 @@ impl ColumnResolver {
 
     /// Returns the pairs of a new and an old key column in `row`, except where `former_columns` accepts the rows as they are.
     pub(super) fn replaced_keys(&self, row: &NumberedRow<'_>) -> Vec<ReplacedKey> {
+        // This becomes the `former_columns` setting that the printed fix proposes.
         let mut proposal = self.config.former_columns.clone();
         let mut pairs = Vec::new();
         for used in self.used.iter().filter(|used| used.is_in_key) {

@@ -14,6 +14,7 @@ use crate::sink::{DeliveryId, Outcome, Report};
 
 /// What the outcomes of one request have shown so far.
 struct RequestSummary<'a> {
+    /// Whether the destination seems overloaded, which decides how the request limits adapt.
     signal: LoadSignal<'a>,
     /// Whether the circuit breakers have counted a failure for this request.
     has_counted_failure: bool,
@@ -26,8 +27,8 @@ impl RequestSummary<'_> {
 }
 
 impl SinkDispatcher {
-    /// Records the end of a request with one event, and frees its slot. Returns true if it failed because the destination is
-    /// unavailable, and the previous attempt for its ordering key did too.
+    /// Records the end of a request with one event, which makes room for another request. Returns true if it failed because the
+    /// destination is unavailable, and the previous attempt for its ordering key did too.
     pub(super) fn record_attempt(
         &mut self,
         id: DeliveryId,
