@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 
 use super::client::AmazonClient;
 use super::error::is_access_denied;
-use super::message::is_fifo;
-use crate::config::AmazonService;
+use crate::config::{AmazonConfig, AmazonService};
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::sink::{Mailbox, ProbeDetails, Report};
 
@@ -61,7 +60,7 @@ fn nothing_verified_note(service: AmazonService) -> Failure {
 }
 
 fn order_warning(service: AmazonService, name: &str) -> Option<Failure> {
-    if is_fifo(name) {
+    if AmazonConfig::is_fifo(name) {
         return None;
     }
     let word = service.name_rules().word;

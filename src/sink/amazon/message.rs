@@ -51,7 +51,7 @@ impl<'a> Message<'a> {
         event: &'a RoutedEvent,
         deduplication_id: &'a str,
     ) -> Result<Self, Failure> {
-        let is_fifo = is_fifo(&event.destination.name());
+        let is_fifo = AmazonConfig::is_fifo(&event.destination.name());
         let message = Self {
             body: body(event.value.as_deref().unwrap_or_default(), config.body)?,
             attributes: attributes::from_headers(event, config.service)?,
@@ -77,11 +77,6 @@ impl Attribute<'_> {
     fn size(&self) -> usize {
         self.name.len() + self.data_type().len() + self.value_bytes
     }
-}
-
-/// Whether the queue or topic of this name keeps order and discards duplicates.
-pub(super) fn is_fifo(name: &str) -> bool {
-    name.ends_with(".fifo")
 }
 
 fn body(value: &[u8], encoding: BodyEncoding) -> Result<Cow<'_, str>, Failure> {
