@@ -32,9 +32,13 @@ async fn set_up(service: Service) -> (ScriptedServer, SinkOutbox) {
 /// Starts a server, and creates an outbox whose sink `out` delivers to it with dummy credentials.
 async fn set_up_with_route(service: Service, route: Value) -> (ScriptedServer, SinkOutbox) {
     let server = ScriptedServer::start().await;
+    // On a busy machine, a request that timed out would be repeated, and the tests allow no duplicates.
+    let timeout = "5m";
     let sink = match service {
-        Service::Sqs => json!({"sqs": {"endpoint": server.url}}),
-        Service::Sns => json!({"sns": {"endpoint": server.url, "account": ACCOUNT}}),
+        Service::Sqs => json!({"sqs": {"endpoint": server.url, "timeout": timeout}}),
+        Service::Sns => {
+            json!({"sns": {"endpoint": server.url, "account": ACCOUNT, "timeout": timeout}})
+        }
     };
     let database = Database::create(Server::Newest, "amazon").await;
     let outbox =
