@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A destination's breaker counts the distinct keys that fail, and the sink's breaker counts the distinct destinations. Repeated failures
-//! of one bad key or destination therefore cannot open a breaker that would stop the others. The keys of one batch count as one.
+//! of one bad key or destination therefore cannot open a breaker that would stop the others. The keys of one batch count as one,
+//! because a single event may have made it fail. Each of the others counts once it has also failed alone.
 //!
 //! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking) regularly removes the
 //! queued events whose breaker is open, and retries them later. Any event that is sent meanwhile serves as a test: if it
@@ -78,6 +79,8 @@ struct Breaker {
     last_failed_at: Instant,
     /// The end of a `Retry-After`.
     paused_until: Option<Instant>,
+    /// The hashes of the keys that have failed only in a batch, for which another key was counted.
+    uncounted_keys: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +143,27 @@ impl Breakers {
         }
     }
 
+    /// Remembers a key whose first failure was not counted, because another key of its batch was.
+    pub(super) fn defer_count(&mut self, event: &RoutedEvent) {
+        if let Some(breaker) = self.destinations.get_mut(&*event.destination.name())
+            && let BreakerState::Closed { failures, .. } = breaker.state
+            && failures < self.failure_threshold
+        {
+            breaker.uncounted_keys.push(key_hash(event));
+        }
+    }
+
+    /// Returns whether [`Self::defer_count`] has remembered this event's key, and forgets it.
+    pub(super) fn take_deferred_count(&mut self, event: &RoutedEvent) -> bool {
+        let Some(breaker) = self.destinations.get_mut(&*event.destination.name()) else {
+            return false;
+        };
+        let key = key_hash(event);
+        let was_deferred = breaker.uncounted_keys.contains(&key);
+        breaker.uncounted_keys.retain(|uncounted| *uncounted != key);
+        was_deferred
+    }
+
     /// Records that the destination `name` is failing, without counting a failure towards any threshold. If it has no breaker,
     /// this creates a closed one, and also one for the sink if that is missing.
     pub(super) fn on_unavailable(&mut self, name: &str, failure: &Failure, now: Instant) {
@@ -168,7 +192,7 @@ impl Breakers {
         };
         let breaker = Breaker::new(failure, opens_at, now);
         // A new breaker for the sink starts as a copy of the destination's.
-        self.sink.get_or_insert_with(|| Breaker { failure: failure.clone(), ..breaker });
+        self.sink.get_or_insert_with(|| Breaker::new(failure, opens_at, now));
         self.destinations.insert(name.to_owned(), breaker);
     }
 
@@ -321,7 +345,13 @@ impl Breakers {
 impl Breaker {
     fn new(failure: &Failure, opens_at: Instant, now: Instant) -> Self {
         let state = BreakerState::Closed { failures: 0, opens_at };
-        Self { state, failure: failure.clone(), last_failed_at: now, paused_until: None }
+        Self {
+            state,
+            failure: failure.clone(),
+            last_failed_at: now,
+            paused_until: None,
+            uncounted_keys: Vec::new(),
+        }
     }
 
     fn is_open(&self) -> bool {

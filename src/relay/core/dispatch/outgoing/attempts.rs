@@ -15,14 +15,15 @@ use crate::sink::{DeliveryId, Outcome, Report};
 /// What the outcomes of one request have shown so far.
 struct RequestSummary<'a> {
     /// Whether the destination seems overloaded, which decides how the request limits adapt.
+    event_count: usize,
     signal: LoadSignal<'a>,
     /// Whether the circuit breakers have counted a failure for this request.
     has_counted_failure: bool,
 }
 
 impl RequestSummary<'_> {
-    fn new() -> Self {
-        Self { signal: LoadSignal::Inconclusive, has_counted_failure: false }
+    fn new(event_count: usize) -> Self {
+        Self { event_count, signal: LoadSignal::Inconclusive, has_counted_failure: false }
     }
 }
 
@@ -35,7 +36,7 @@ impl SinkDispatcher {
         outcome: &Outcome,
         now: Instant,
     ) -> bool {
-        let mut request = RequestSummary::new();
+        let mut request = RequestSummary::new(1);
         let key_failed_before = self.record_outcome(id, outcome, &mut request, now);
         if let Some(slots) = &mut self.slots {
             slots.finish(id, request.signal, now);
@@ -45,7 +46,7 @@ impl SinkDispatcher {
 
     /// Like [`Self::record_attempt`], for a request with several events. Returns one result for each outcome in `reports`.
     pub(super) fn record_batch(&mut self, reports: &[Report], now: Instant) -> VecDeque<bool> {
-        let mut request = RequestSummary::new();
+        let mut request = RequestSummary::new(reports.len());
         let mut ids = Vec::with_capacity(reports.len());
         let mut keys_failed_before = VecDeque::with_capacity(reports.len());
         for report in reports {
@@ -88,9 +89,15 @@ impl SinkDispatcher {
                 if !self.is_over_quota(failure) {
                     key_failed_before = self.breakers.record_failed_key(event);
                 }
-                let is_counted = !key_failed_before && !request.has_counted_failure;
+                let is_counted = if key_failed_before {
+                    request.event_count == 1 && self.breakers.take_deferred_count(event)
+                } else {
+                    !request.has_counted_failure
+                };
                 if is_counted {
                     request.has_counted_failure = true;
+                } else if !key_failed_before {
+                    self.breakers.defer_count(event);
                 }
                 self.breakers.on_failure(event, failure, is_counted, now);
 
