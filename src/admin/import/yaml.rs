@@ -248,7 +248,14 @@ fn is_plain(text: &str, context: ScalarContext) -> bool {
     let has_yaml_syntax = text.contains(": ") || text.contains(" #") || text.ends_with([':', ' ']);
     let is_keyword = matches!(text, "null" | "Null" | "NULL" | "true" | "false");
     let ends_flow = context == ScalarContext::Flow && text.contains([',', '[', ']', '{', '}']);
-    let is_special = has_yaml_syntax || is_keyword || ends_flow || text.contains(is_unprintable);
+    // Other YAML tools would read a number, and drop the leading zeros of an AWS account ID.
+    let is_zero_padded =
+        text.len() > 1 && text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_special = has_yaml_syntax
+        || is_keyword
+        || is_zero_padded
+        || ends_flow
+        || text.contains(is_unprintable);
     // Three dots end a document.
     text.starts_with(is_safe_first_char) && !text.starts_with("...") && !is_special
 }
@@ -271,6 +278,8 @@ mod tests {
             ("\"${id}\"", "'\"${id}\"'", "'\"${id}\"'"),
             ("null", "\"null\"", "\"null\""),
             ("", "\"\"", "\"\""),
+            ("0", "0", "0"),
+            ("000000000000", "\"000000000000\"", "\"000000000000\""),
             ("a: b", "\"a: b\"", "\"a: b\""),
             ("it's\\", "it's\\", "it's\\"),
             ("a\u{1b}\n", "\"a\\u001b\\n\"", "\"a\\u001b\\n\""),

@@ -35,8 +35,9 @@ pub(in crate::config) fn check_route(
 
     let header_count = fixed_header_count(route);
     if header_count > AmazonConfig::MAX_HEADERS {
+        let headers = describe_headers(route);
         let requirement = format!(
-            "sends {header_count} headers, but sink `{sink_name}` allows {}: remove some, or send them in the body as `extensions` \
+            "sends {header_count} headers ({headers}), but sink `{sink_name}` allows {}: remove some, or send them in the body as `extensions` \
              of `cloudevents` with `mode: structured`",
             AmazonConfig::MAX_HEADERS
         );
@@ -57,10 +58,26 @@ fn fixed_header_count(route: &RouteConfig) -> usize {
         };
     }
 
-    // Every trace context has `traceparent`, whereas `tracestate` and `baggage` depend on the row.
-    let sets_traceparent = route.headers.iter().any(|(name, _)| name == "traceparent");
-    if route.trace_context.is_some() && !sets_traceparent {
+    if adds_traceparent(route) {
         count += 1;
     }
     count
+}
+
+/// Lists the headers that [`fixed_header_count`] counts.
+fn describe_headers(route: &RouteConfig) -> String {
+    let mut names: Vec<String> =
+        route.headers.iter().map(|(name, _)| format!("`{name}`")).collect();
+    if adds_traceparent(route) {
+        names.push("`traceparent`".to_owned());
+    }
+    if route.message.cloudevents.is_some() {
+        names.push(format!("{} from `cloudevents`", fixed_header_count(route) - names.len()));
+    }
+    names.join(", ")
+}
+
+/// Every trace context has `traceparent`, whereas `tracestate` and `baggage` depend on the row.
+fn adds_traceparent(route: &RouteConfig) -> bool {
+    route.trace_context.is_some() && route.headers.iter().all(|(name, _)| name != "traceparent")
 }

@@ -65,7 +65,7 @@ impl ScheduleTable {
             affected.iter().any(|it| it.name == column.name) && !self.is_unsure(column.name)
         });
         let Some(failure) = outbox.lost_values_failure(&columns) else {
-            return Ok(Some(self.readded_columns_failure(&affected)));
+            return Ok(Some(self.readded_columns_failure(outbox, &affected)));
         };
         let names: Vec<_> = columns.iter().map(|column| format!("`{}`", column.name)).collect();
         let problem = format!(
@@ -73,12 +73,15 @@ impl ScheduleTable {
             names.join(" and ")
         );
 
-        let fix = failure.known_fix().unwrap_or_default().to_owned();
+        let fix = format!(
+            "after adding any missing column to the schedule table, {}",
+            failure.known_fix().unwrap_or_default()
+        );
         Ok(Some(self.obstacle_failure(&problem).fix(fix)))
     }
 
     /// Describes columns that only the schedule table has replaced.
-    fn readded_columns_failure(&self, affected: &[AffectedColumn]) -> Failure {
+    fn readded_columns_failure(&self, outbox: &Table, affected: &[AffectedColumn]) -> Failure {
         let mut columns: Vec<&str> = affected.iter().map(|column| column.name.as_str()).collect();
         columns.sort_unstable();
         let names = format!("`{}`", columns.join("` and `"));
@@ -91,11 +94,26 @@ impl ScheduleTable {
         } else {
             "or to send the rows as they are,"
         };
+        let warning = if columns.iter().any(|name| may_be_in_key(outbox, name)) {
+            " (events whose key has changed are not kept in order)"
+        } else {
+            ""
+        };
         self.obstacle_failure(&problem).fix(format!(
-            "fill in {names} in the older rows, after adding any missing column; {condition} {accept} \
-             (events whose key has changed are not kept in order)"
+            "fill in {names} in the older rows, after adding any missing column; {condition} {accept}{warning}"
         ))
     }
+}
+
+/// Whether the ordering key may depend on the column `name`. With `order_by`, any column counts.
+fn may_be_in_key(outbox: &Table, name: &str) -> bool {
+    let may_read_column = |role: Role| {
+        let RoleSource::Column(index) = outbox.shape.role(role) else { return false };
+        outbox.shape.column_index(name) == Some(*index)
+    };
+    !outbox.config.order_by.is_empty()
+        || may_read_column(Role::AggregateType)
+        || may_read_column(Role::AggregateId)
 }
 
 /// Returns the columns that make up an event, its route or its key, except those for which `former_columns` accepts NULL.

@@ -91,8 +91,12 @@ impl DropTarget {
         if self.state_tables.contains(&"parked")
             && let parked @ 1.. = relays::undelivered_events(session, name).await?
         {
-            let fix =
-                format!("deliver them first (`{PARKED_LIST}` shows the causes), or discard them:");
+            // A trial has no configuration file for `parked list`.
+            let fix = if self.is_trial {
+                "run the trial again until they are delivered, or discard them:".to_owned()
+            } else {
+                format!("deliver them first (`{PARKED_LIST}` shows the causes), or discard them:")
+            };
             return Ok(Some((
                 format!("has {} in `pgoutbox.parked`", counted(parked, "event")),
                 fix,

@@ -159,7 +159,12 @@ impl ObstacleStatus {
     /// Returns what an operator should do. That is normally the obstacle's fix, after which the relay continues automatically.
     /// A fix is missing only if the event itself is invalid, and the advice is then to inspect and skip the oldest event.
     pub fn remediation(&self) -> String {
-        self.fix.clone().unwrap_or_else(|| show_or_skip_fix(&self.event))
+        let Some(fix) = &self.fix else { return show_or_skip_fix(&self.event) };
+        if fix.ends_with("or skip the event") && !self.event.is_empty() {
+            let skip = PARKED_SKIP.with_args(["--id", self.event.as_str()]);
+            return format!("{fix}: `{skip} --reason 'WHY'`");
+        }
+        fix.clone()
     }
 }
 
