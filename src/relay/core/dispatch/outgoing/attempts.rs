@@ -14,8 +14,8 @@ use crate::sink::{DeliveryId, Outcome, Report};
 
 /// What the outcomes of one request have shown so far.
 struct RequestSummary<'a> {
-    /// Whether the destination seems overloaded, which decides how the request limits adapt.
     event_count: usize,
+    /// Whether the destination seems overloaded, which decides how the request limits adapt.
     signal: LoadSignal<'a>,
     /// Whether the circuit breakers have counted a failure for this request.
     has_counted_failure: bool,
