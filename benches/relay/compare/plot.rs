@@ -36,6 +36,9 @@ pub(super) fn svg(results: &Results) -> String {
         // Each group has the rows of one scenario, so its first row supplies the scenario's name and title.
         let groups =
             || results.scenarios().filter(|rows| rows[0].scenario_name.starts_with(prefix));
+        if groups().next().is_none() {
+            continue;
+        }
         // The charts show pgoutbox with its defaults and with `large_transactions: stream`, and a tuned Debezium.
         let is_shown = |row: &&Row| {
             matches!(
