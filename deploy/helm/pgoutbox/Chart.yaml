@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pgoutbox
-description: Transactional outbox relay from PostgreSQL to Kafka, RabbitMQ, NATS, SQS, SNS or HTTP
+description: Transactional outbox relay from PostgreSQL to Kafka, RabbitMQ, NATS or HTTP
 type: application
 version: 0.7.0
 appVersion: 0.7.0
