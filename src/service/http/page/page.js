@@ -26,6 +26,7 @@ let events = [];
 let happened = [];
 let paused = null;
 let timer = null;
+let tokenPrompt = null;
 
 // Asking
 
@@ -73,19 +74,22 @@ function question({ title, text = "", facts = [], answer = null, secret = false,
       }
     };
     find("[value=cancel]", dialog).onclick = () => dialog.close();
-    dialog.onclose = resolve;
+    dialog.addEventListener("close", resolve, { once: true });
     dialog.showModal();
   });
 }
 
+// All refused requests share one prompt, because opening it again would erase what the operator has typed.
 const askForToken = () =>
-  question(
+  (tokenPrompt ??= question(
     { title: "Token required", text: "Enter the value of `http.token` from the relay's configuration.", answer: "Token", secret: true, button: "Sign in" },
     async (token) => {
       sessionStorage.setItem("token", token);
       await ask("page.json");
     },
-  );
+  ).then(() => {
+    tokenPrompt = null;
+  }));
 
 // Showing
 

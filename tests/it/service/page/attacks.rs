@@ -172,6 +172,14 @@ async fn a_configured_token_is_required_to_view_the_page() {
     browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#question", &["Token required"]).await;
     browser.type_text("open-barley").await;
+    // Returning to the tab causes another refused request, which must not erase the typed text.
+    let text_after_returning = "new Promise((resolve) => {
+        const readBody = Response.prototype.json;
+        const report = () => resolve(document.querySelector('#question input').value);
+        Response.prototype.json = function () { return readBody.call(this).finally(() => setTimeout(report)); };
+        document.dispatchEvent(new Event('visibilitychange'));
+    })";
+    assert_eq!(browser.evaluate(text_after_returning).await, "open-barley");
     browser.click("#question [type=submit]").await;
     browser.wait_for("#question .error", &["http.token"]).await;
     browser.evaluate("document.querySelector('#question input').select()").await;

@@ -20,6 +20,8 @@ export async function ask(path, request) {
   });
   const answer = await response.json();
   if (response.ok) return answer;
+  // The operator has entered another token while this request was under way.
+  if (response.status === 401 && token !== sessionStorage.getItem("token")) return ask(path, request);
   throw Object.assign(new Error(answer.error), { fix: answer.fix, needsToken: response.status === 401 });
 }
 
