@@ -186,11 +186,11 @@ impl StoredState {
             }
             // `filter` is the SQL condition for the rows that are this relay's events. `name` is the table name under which its events
             // are parked, so the stored one is kept even if the table has been renamed since.
-            let with_filter =
-                before_downgrade.entry(*oid).filter(|_| entry.filter.is_none()).unwrap_or(entry);
+            let stored_entry = before_downgrade.entry(*oid).unwrap_or(entry);
+            let with_filter = if entry.filter.is_some() { entry } else { stored_entry };
             let filter = with_filter.filter.clone();
             let filter_columns = with_filter.filter_columns.clone();
-            let name = before_downgrade.entry(*oid).unwrap_or(entry).name.clone();
+            let name = stored_entry.name.clone();
 
             // A table that was configured but had no entry yet still needed its first backfill, which the earlier release did not run.
             // It gets no entry, so that it still counts as new. `matches` tests the name against the tables that were configured then.

@@ -8,6 +8,7 @@ mod errors;
 mod operations;
 mod order;
 mod setup;
+mod unrecorded_migrations;
 
 use serde_json::{Value, json};
 

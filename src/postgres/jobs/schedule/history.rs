@@ -11,39 +11,22 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::observation::Observation;
 use super::table::ScheduleTable;
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::replication::quote::{literal, text_array};
+use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// Selects an [`Observation`], if the table exists. It needs no privilege and locks no table.
-const OBSERVE: &str = "
-SELECT concat(system_identifier, '/', class.oid) AS identity, relfilenode::bigint AS file,
-       (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now_micros,
-       (SELECT json_object_agg(attname, json_build_object('number', attnum, 'initial_default', array_to_string(attmissingval, '')))
-        FROM pg_attribute WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped) AS columns,
-       EXISTS (SELECT FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname = 'polled'
-               WHERE state.relnamespace = class.relnamespace AND state.relname = 'relay'
-                 AND has_schema_privilege(state.relnamespace, 'USAGE') AND has_table_privilege(state.oid, 'SELECT')) AS has_state
-FROM pg_class AS class, pg_control_system()
-WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name";
-
-#[derive(Deserialize)]
-struct Observation {
-    identity: String,
-    file: i64,
-    now_micros: i64,
-    columns: BTreeMap<String, RecordedColumn>,
-    /// Whether `pgoutbox.relay` can hold a history, and the connected role may read it.
-    has_state: bool,
-}
+/// Selects an [`Observation`], if the table exists.
+const OBSERVE: &str = include_str!("observe.sql");
 
 /// What the relay has observed of a schedule table. It is stored, and read by `layout.sql`, so the field names must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct ScheduleHistory {
     /// The server's identifier and the table's OID. A restore changes them, and renumbers the columns.
+    /// It is empty before the first observation.
     identity: String,
     /// The table's `relfilenode`, which a rewrite changes.
     file: i64,
@@ -59,8 +42,8 @@ struct RecordedColumn {
     number: i16,
     /// The value that `ADD COLUMN` has given to the older rows. PostgreSQL forgets it when the table is rewritten.
     initial_default: Option<String>,
-    /// Whether that value is unknown, because the table was rewritten before the relay first saw the column. Adding a column with a
-    /// volatile default causes such a rewrite.
+    /// Whether that value is unknown, because the table was rewritten or restored before the relay first saw the column.
+    /// Adding a column with a volatile default causes such a rewrite.
     is_unsure: bool,
 }
 
@@ -74,14 +57,24 @@ impl ScheduleHistory {
             columns: BTreeMap::new(),
             losses: self.losses.clone(),
         };
-        for (name, column) in &current.columns {
-            let mut recorded = column.clone();
-            recorded.is_unsure =
-                is_same_table && self.file != current.file && column.initial_default.is_none();
+        let new_numbers = self.new_numbers(current);
+        let has_become =
+            |old: &RecordedColumn, number: i16| new_numbers.get(&old.number) == Some(&number);
+
+        for column in &current.columns {
+            let name = &column.name;
+            let may_have_forgotten_default = if is_same_table {
+                self.file != current.file
+            } else {
+                column.has_default && current.was_added(column)
+            };
+            let mut recorded = RecordedColumn {
+                number: column.number,
+                initial_default: column.initial_default.clone(),
+                is_unsure: may_have_forgotten_default && column.initial_default.is_none(),
+            };
             for (old_name, old) in &self.columns {
-                let is_same_column =
-                    if is_same_table { old.number == column.number } else { old_name == name };
-                if !is_same_column {
+                if !has_become(old, column.number) {
                     continue;
                 }
                 recorded = RecordedColumn { number: column.number, ..old.clone() };
@@ -96,17 +89,23 @@ impl ScheduleHistory {
             next.columns.insert(name.clone(), recorded);
         }
 
-        for (name, old) in self.columns.iter().filter(|_| is_same_table) {
-            let survivor = current.columns.iter().find(|(_, it)| it.number == old.number);
-            let is_kept = match (survivor, current.columns.get(name)) {
+        if self.identity.is_empty() {
+            for name in current.names_lost_since_creation() {
+                next.losses.insert(name.to_owned(), current.now_micros);
+            }
+        }
+        for (name, old) in &self.columns {
+            let survivor = current.columns.iter().find(|it| has_become(old, it.number));
+            let is_kept = match (survivor, current.column(name)) {
                 (None, _) => false,
-                (Some(_), None) => {
-                    next.columns.insert(name.clone(), old.clone());
+                (Some(renamed), None) => {
+                    let alias = RecordedColumn { number: renamed.number, ..old.clone() };
+                    next.columns.insert(name.clone(), alias);
                     true
                 }
                 // The column is unchanged, or has swapped names with another.
-                (Some((new_name, _)), Some(owner)) => {
-                    self.columns.get(new_name).is_some_and(|it| it.number == owner.number)
+                (Some(survivor), Some(owner)) => {
+                    self.columns.get(&survivor.name).is_some_and(|it| has_become(it, owner.number))
                 }
             };
             if !is_kept {
@@ -114,6 +113,16 @@ impl ScheduleHistory {
             }
         }
         next
+    }
+
+    /// Maps the recorded number of each column that still exists to its current number.
+    fn new_numbers(&self, current: &Observation) -> BTreeMap<i16, i16> {
+        if self.identity == current.identity {
+            return current.columns.iter().map(|it| (it.number, it.number)).collect();
+        }
+        let recorded: BTreeMap<&str, i16> =
+            self.columns.iter().map(|(name, it)| (name.as_str(), it.number)).collect();
+        current.numbers_after_restore(&recorded)
     }
 
     /// Returns the history as an SQL string literal.
@@ -163,7 +172,7 @@ impl ScheduleTable {
         }
         let Some(current) = self.read_columns(session).await? else { return Ok(None) };
         self.observed_columns =
-            current.columns.iter().map(|(name, it)| format!("{} {name}", it.number)).collect();
+            current.columns.iter().map(|it| format!("{} {}", it.number, it.name)).collect();
         let next = self.history.observe(&current);
         if next == self.history {
             return Ok(None);
@@ -208,20 +217,5 @@ impl ScheduleTable {
         let names = self.recorded_names(name);
         names.iter().any(|it| losses.contains_key(*it))
             && names.iter().filter_map(|it| columns.get(*it)).any(|column| column.is_unsure)
-    }
-
-    /// Says how to make the relay forget the losses of these outbox columns. The statement also removes their numbers, so that it
-    /// works before a loss is stored.
-    pub(super) fn acceptance_advice(&self, names: &[&str]) -> String {
-        let Some(row) = &self.history_row else { return "restart the relay".to_owned() };
-        let paths: Vec<String> = names
-            .iter()
-            .flat_map(|name| self.recorded_names(name))
-            .flat_map(|name| [text_array(["columns", name]), text_array(["losses", name])])
-            .collect();
-        let paths = paths.join(" #- ");
-        format!(
-            "run `UPDATE pgoutbox.relay SET polled = polled::jsonb #- {paths} WHERE slot = {row}`"
-        )
     }
 }

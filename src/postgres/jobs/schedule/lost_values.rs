@@ -88,7 +88,7 @@ impl ScheduleTable {
         let problem = format!(
             "due rows have no value for {names}, which a migration has dropped or replaced in the schedule table"
         );
-        let accept = self.acceptance_advice(&columns);
+        let accept = outbox.acceptance_advice(&columns);
         let condition = if columns.iter().any(|name| self.is_unsure(name)) {
             "the relay cannot tell your values from a default, so afterwards"
         } else {

@@ -186,7 +186,7 @@ pub(super) fn unfinished_shard_column(config: &TableConfig, new: &str, old: &str
 }
 
 /// Returns the instruction that makes the relay use the columns `names` as they are.
-fn accept_rows(config: &TableConfig, names: &[&str]) -> String {
+pub(super) fn accept_rows(config: &TableConfig, names: &[&str]) -> String {
     let mut proposal = config.former_columns.clone();
     for name in names {
         propose(&mut proposal, name, ColumnProblem::NotInRow { predecessor: None });

@@ -45,6 +45,11 @@ impl Table {
         replaced
     }
 
+    /// Returns the instruction to set `former_columns` so that the relay sends the columns `names` as they are.
+    pub fn acceptance_advice(&self, names: &[&str]) -> String {
+        advice::accept_rows(&self.config, names)
+    }
+
     /// Returns the failure, if any, that a read of this table gets for older rows with NULL in these columns.
     pub fn lost_values_failure(&self, columns: &[ReplacementColumn<'_>]) -> Option<Failure> {
         let mut affected: Vec<Replacement<'_>> = self.resolver.replacements().collect();

@@ -104,12 +104,7 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
         assert!(format!("{report:?}").contains(&fill_in), "{report:?}");
 
         if accepts_null {
-            let fix = problem(&status, "schedule_failed").unwrap()["fix"].as_str().unwrap();
-            let spans = code_spans(fix);
-            let yaml = spans.iter().find_map(|it| it.strip_prefix("former_columns: ")).unwrap();
-            let entries: Value = serde_saphyr::from_str(yaml).unwrap();
-            let setting = "source.postgres.tables.0.former_columns";
-            relay.reload(&fixture.settings.clone().with(setting, entries));
+            reload_with_fix(&fixture, &mut relay, problem(&status, "schedule_failed").unwrap());
             assert_eq!(wait_for_event_types(&mut relay, 2).await, [Value::Null, json!("new")]);
         } else {
             fixture
@@ -137,8 +132,7 @@ async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Serv
         assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
 
         if accepts_default {
-            let spans = code_spans(obstacle["fix"].as_str().unwrap());
-            fixture.run_sql(spans.last().unwrap()).await;
+            reload_with_fix(&fixture, &mut relay, &obstacle);
             assert_eq!(wait_for_event_types(&mut relay, 2).await, ["unknown", "new"]);
         } else {
             fixture
@@ -193,6 +187,15 @@ async fn a_reused_column_name_does_not_receive_scheduled_values(server: Server) 
     let first_statement = obstacle["fix"].as_str().unwrap().split('`').nth(1).unwrap();
     fixture.run_sql(first_statement).await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["a"]);
+}
+
+/// Reloads the relay with the `former_columns` setting that the fix of `obstacle` prints.
+fn reload_with_fix(fixture: &Fixture, relay: &mut Relay, obstacle: &Value) {
+    let spans = code_spans(obstacle["fix"].as_str().unwrap());
+    let yaml = spans.iter().find_map(|it| it.strip_prefix("former_columns: ")).unwrap();
+    let entries: Value = serde_saphyr::from_str(yaml).unwrap();
+    let setting = "source.postgres.tables.0.former_columns";
+    relay.reload(&fixture.settings.clone().with(setting, entries));
 }
 
 async fn make_due(fixture: &Fixture, event_type: &str) {
