@@ -82,6 +82,9 @@ struct TableDescription {
     /// The transactions that last rewrote the table or its partitions.
     #[serde(default)]
     rewrite_xids: Vec<u32>,
+    /// The `relfilenode` of the table and of each partition, unless it is still the original one.
+    #[serde(default)]
+    rewritten_files: Vec<u32>,
     /// Whether `pgoutbox.relay` can hold column histories, and the connected role may read it.
     #[serde(default)]
     may_read_state: bool,
@@ -395,6 +398,14 @@ impl TableDescription {
                 .map(|it| it.number)
                 .collect(),
             rewrite_xids: self.rewrite_xids.clone(),
+            rewritten_files: self.rewritten_files.iter().copied().collect(),
+            generated: self
+                .columns
+                .iter()
+                .filter(|it| it.is_generated())
+                .map(|it| it.number)
+                .collect(),
+            xid_column: self.columns.iter().find(|it| it.is_xid_column()).map(|it| it.number),
             altered_by_xid: self
                 .columns
                 .iter()

@@ -47,6 +47,8 @@ SELECT class.oid::bigint, wanted.is_configured,
                FROM pg_index WHERE indrelid = heap.oid AND heap.reltoastrelid = 0) AS written
            WHERE heap.oid = ANY (tree.members) AND heap.relfilenode NOT IN (0, heap.oid)
              AND NOT written.xid = (SELECT own.xmin FROM pg_attribute AS own WHERE own.attrelid = heap.oid AND own.attnum = -1)) AS rewrite_xids,
+       ARRAY(SELECT heap.relfilenode::bigint FROM pg_class AS heap
+             WHERE heap.oid = ANY (tree.members) AND heap.relfilenode NOT IN (0, heap.oid)) AS rewritten_files,
        -- The stored state may be missing, have an old format or be closed to this role, and an error would abort the caller's transaction.
        (SELECT count(*) = 2 FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname IN ('resend', 'epoch')
         WHERE state.relname = 'relay' AND state.relnamespace = to_regnamespace('pgoutbox')

@@ -23,7 +23,7 @@ mod replaced;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -67,9 +67,20 @@ pub struct ColumnHistory {
     /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
+    /// For each of those columns, the server's time when the relay noticed the latest step of the replacement, in microseconds since
+    /// 1970. A replacement that an earlier release saw completed has none, so that an upgrade holds no events.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    completed_at_micros: BTreeMap<i16, i64>,
     /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     initial_defaults: BTreeMap<i16, String>,
+    /// The added or replacement columns in which a default cannot be told from a copied value. They have had a computed default, or
+    /// the table was rewritten before the relay first saw them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unknown_defaults: BTreeSet<i16>,
+    /// The table's rewritten files as last seen. A new one reveals another rewrite.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    rewritten_files: BTreeSet<u32>,
     /// The latest definition of each added or replacement column. A replacement that an earlier release accepted has none, and
     /// needs no proof of its keys, so that an upgrade holds no events.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -116,6 +127,12 @@ pub(super) struct CurrentColumns {
     pub(super) computed_defaults: Vec<i16>,
     /// The transactions that last rewrote the table or its partitions, which made them the `xmin` of every row.
     pub(super) rewrite_xids: Vec<u32>,
+    /// The `relfilenode` of the table and of each partition, unless it is still the original one. This also reveals `VACUUM FULL`.
+    pub(super) rewritten_files: BTreeSet<u32>,
+    /// The generated columns, which cannot have had a default.
+    pub(super) generated: Vec<i16>,
+    /// The column that records the inserting transaction.
+    pub(super) xid_column: Option<i16>,
     /// The transaction that added each column or last altered it.
     pub(super) altered_by_xid: BTreeMap<i16, u32>,
     /// The highest number that the table has ever assigned.
@@ -249,9 +266,44 @@ impl ColumnHistory {
             if self.replaced_at.get(number) != Some(xid) {
                 next.replaced_at_micros.insert(*number, current.now_micros);
             }
+            if self.completed_at(*number) != next.completed_at(*number) {
+                next.completed_at_micros.insert(*number, current.now_micros);
+            }
         }
         next.record_definitions(self, current);
+        next.record_unknown_defaults(self, current);
         next
+    }
+
+    fn record_unknown_defaults(&mut self, previous: &Self, current: &CurrentColumns) {
+        let was_rewritten = !current.rewritten_files.is_subset(&previous.rewritten_files);
+        self.rewritten_files.clone_from(&current.rewritten_files);
+        for number in self.definitions.keys() {
+            let may_be_forgotten = was_rewritten
+                && self.was_added(*number)
+                && !previous.names.contains_key(number)
+                && !current.fast_defaults.contains_key(number)
+                && !current.generated.contains(number);
+            if may_be_forgotten || current.computed_defaults.contains(number) {
+                self.unknown_defaults.insert(*number);
+            }
+        }
+    }
+
+    /// Returns the server's next transaction ID when the relay noticed the latest step of a replacement: the switch to the column
+    /// `number`, or the drop of a column that it had displaced.
+    fn completed_at(&self, number: i16) -> Option<u64> {
+        let replaced_at = *self.replaced_at.get(&number)?;
+        let drops = self.displaced_by(number).iter().filter_map(|old| self.dropped.get(old));
+        Some(drops.map(|it| it.next_xid).fold(replaced_at, u64::max))
+    }
+
+    /// Whether the relay saw the replacement column `number` while the old column still existed.
+    fn was_seen_beside_old_column(&self, number: i16) -> bool {
+        let is_later_drop = |drop: &ObservedDrop| {
+            self.replaced_at.get(&number) == Some(&drop.next_xid) && number <= drop.last_number
+        };
+        self.displaced.contains_key(&number) || self.dropped.values().any(is_later_drop)
     }
 
     fn record_definitions(&mut self, previous: &Self, current: &CurrentColumns) {
@@ -453,6 +505,14 @@ impl ColumnHistory {
         let renumber_uses = |uses: &BTreeMap<String, i16>| {
             uses.iter().map(|(name, old)| (name.clone(), renumber(old))).collect()
         };
+
+        let mut unknown_defaults: BTreeSet<i16> =
+            self.unknown_defaults.iter().map(renumber).collect();
+        if is_restored {
+            // Like a rewrite, a dump loses the initial defaults of the columns that the relay has yet to see.
+            let is_unseen = |number: &i16| new_numbers.values().all(|it| it != number);
+            unknown_defaults.extend(current.by_number.keys().copied().filter(is_unseen));
+        }
         Self {
             names: self.names.iter().map(|(old, names)| (renumber(old), names.clone())).collect(),
             dropped: BTreeMap::new(),
@@ -487,6 +547,13 @@ impl ColumnHistory {
                 .initial_defaults
                 .iter()
                 .map(|(old, default)| (renumber(old), default.clone()))
+                .collect(),
+            unknown_defaults,
+            rewritten_files: current.rewritten_files.clone(),
+            completed_at_micros: self
+                .completed_at_micros
+                .iter()
+                .map(|(old, micros)| (renumber(old), *micros))
                 .collect(),
             // No transaction has the ID 0, so the next observation renews these.
             definitions: self

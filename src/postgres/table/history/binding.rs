@@ -251,17 +251,13 @@ impl ColumnResolver {
         let affects_new_rows = is_in_key && (has_taken_name || displaced_indexes.is_some());
 
         // It may have done so until that column was dropped.
-        let drops = displaced.iter().filter_map(|old| self.history.dropped.get(old));
-        let trusted_from = if is_in_key {
-            drops.map(|it| it.next_xid).fold(replaced_at, u64::max)
-        } else {
-            replaced_at
-        };
+        let trusted_from = if is_in_key { self.history.completed_at(number)? } else { replaced_at };
         Some(Replacement {
             name,
             index,
             displaced_indexes,
             trusted_from_xid: (!affects_new_rows).then_some(trusted_from as u32),
+            age_evidence: if is_in_key { self.age_evidence(&row, number) } else { None },
             number,
             is_in_key,
             // Outside the key, a default is a value that the migration has chosen for the older rows, and reorders nothing.

@@ -4,7 +4,7 @@
 //! A row can lack its value even if its transaction ID is newer than the migration's. The application may have written only the old column,
 //! setting the status column changes `xmin`, and a transaction can get its ID after the migration's but write before it.
 
-use crate::outbox::{Tuple, Value};
+use crate::outbox::{Tuple, Value, time_micros};
 
 /// A row that was read from the table, with a value for each current column.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +22,17 @@ impl<'a> From<(u32, &'a Tuple)> for TableRow<'a> {
     }
 }
 
+/// The columns that can show that a row was inserted after a replacement. Its `xmin` cannot, because every `UPDATE` renews that.
+#[derive(Clone, Copy)]
+pub(super) struct AgeEvidence {
+    /// The position of the `xid` column.
+    pub(super) xid_index: Option<usize>,
+    /// The position of `created_at`.
+    pub(super) created_at_index: Option<usize>,
+    /// The lowest value of `created_at` that certainly follows the replacement.
+    pub(super) min_created_at_micros: i64,
+}
+
 /// A column that events use in place of an earlier one.
 pub(super) struct Replacement<'a> {
     pub(super) name: &'a str,
@@ -31,6 +42,8 @@ pub(super) struct Replacement<'a> {
     pub(super) displaced_indexes: Option<Vec<usize>>,
     /// Rows written by this transaction or a later one are not checked for lost values. With `None`, all rows are checked.
     pub(super) trusted_from_xid: Option<u32>,
+    /// What must support a row's transaction ID. With `None`, as for a column outside the key, `xmin` is enough.
+    pub(super) age_evidence: Option<AgeEvidence>,
     pub(super) number: i16,
     pub(super) is_in_key: bool,
     /// The column's known defaults. They are listed only for a key column, where they count as placeholders.
@@ -70,7 +83,25 @@ impl Replacement<'_> {
         Some(old_values.any(|old| old != Some(Value::Null) && old != row.tuple.value(self.index)))
     }
 
-    pub(super) fn is_trusted(&self, row: TableRow<'_>) -> bool {
+    /// Whether the row was inserted after the replacement.
+    fn is_trusted(&self, row: TableRow<'_>) -> bool {
+        self.has_later_xid(row) && !self.may_be_updated_old_row(row)
+    }
+
+    /// Whether the row may be older than the replacement, and owe its transaction ID to an `UPDATE`.
+    pub(super) fn may_be_updated_old_row(&self, row: TableRow<'_>) -> bool {
+        let Some(evidence) = self.age_evidence else { return false };
+        let text_at = |index: usize| match row.tuple.value(index) {
+            Some(Value::Text(text)) => Some(text),
+            _ => None,
+        };
+        let has_inserting_xid = evidence.xid_index.and_then(text_at).is_some();
+        let created_at = evidence.created_at_index.and_then(text_at).and_then(time_micros);
+        !has_inserting_xid && created_at.is_none_or(|it| it < evidence.min_created_at_micros)
+    }
+
+    /// Whether the row's transaction ID follows the replacement.
+    pub(super) fn has_later_xid(&self, row: TableRow<'_>) -> bool {
         self.trusted_from_xid.is_some_and(|first| !self.may_precede(row.xid, first))
     }
 

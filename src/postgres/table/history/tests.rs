@@ -25,6 +25,8 @@ const MAX_MIGRATIONS: usize = 6;
 /// These transactions precede the relay's first observation.
 const OLD_XID: u32 = 50;
 const MIGRATION_XID: u32 = 60;
+/// This transaction follows every observation.
+const LATER_XID: u32 = 1000;
 
 #[derive(Clone, Debug)]
 struct Cell {
@@ -41,6 +43,7 @@ struct Model {
     next_xid: u64,
     always_written: Vec<i16>,
     fast_defaults: BTreeMap<i16, String>,
+    rewritten_file: Option<u32>,
     /// The name that the configuration has for each of [`FIELDS`].
     configured_names: [String; 4],
     /// The setting `former_columns` as YAML, including its key.
@@ -59,6 +62,7 @@ impl Model {
             next_xid: 100,
             always_written: Vec::new(),
             fast_defaults: BTreeMap::new(),
+            rewritten_file: None,
             configured_names: FIELDS.map(str::to_owned),
             former_columns: "former_columns: {}".to_owned(),
             history: ColumnHistory::default(),
@@ -128,6 +132,15 @@ impl Model {
         let failure =
             self.observe().check_for_lost_values([(OLD_XID, &tuple)].into_iter()).err()?;
         Some(failure.known_fix().unwrap().to_owned())
+    }
+
+    /// Observes the table, and returns whether polling sends a row with these values that was just inserted or updated.
+    fn sends_recent_row(&mut self, values: &[(&str, &'static str)]) -> bool {
+        let tuple = self.tuple(values);
+        let rows = || std::iter::once(TableRow::from((LATER_XID, &tuple)));
+        let resolver = self.observe();
+        resolver.check_for_lost_values(rows()).is_ok()
+            && resolver.check_for_changed_keys(rows(), /* is_resend */ false).is_ok()
     }
 
     /// Configures the current name of each field's column.
@@ -208,6 +221,7 @@ impl Model {
             next_xid: self.next_xid,
             always_written: self.always_written.clone(),
             fast_defaults: self.fast_defaults.clone(),
+            rewritten_files: self.rewritten_file.into_iter().collect(),
             altered_by_xid: self.columns.keys().map(|number| (*number, MIGRATION_XID)).collect(),
             ..CurrentColumns::default()
         }
@@ -438,6 +452,50 @@ fn an_old_row_needs_confirmation_once_its_key_column_is_gone() {
         model.observe().check_for_changed_keys(rows(), /* is_resend */ false).unwrap_err();
     model.apply_fix(failure.known_fix().unwrap());
     assert!(model.observe().check_for_changed_keys(rows(), /* is_resend */ false).is_ok());
+}
+
+#[test]
+fn only_its_creation_time_shows_that_a_row_without_an_xid_follows_a_key_replacement() {
+    let mut model = Model::new();
+    model.add("created_at", UNUSED);
+    model.replace("order_id", "order_id");
+    // The model's clock stays at the start of 1970. A local time can be 14 hours ahead of it.
+    assert!(model.sends_recent_row(&[("created_at", "1970-01-01 15:00:00")]));
+    assert!(!model.sends_recent_row(&[("created_at", "1970-01-01 13:00:00")]));
+    assert!(!model.sends_recent_row(&[("order_id", "a")]));
+
+    // An earlier release has not recorded the time.
+    model.history.completed_at_micros.clear();
+    assert!(model.sends_recent_row(&[]));
+}
+
+#[test]
+fn expand_and_contract_holds_only_unfilled_rows_of_unknown_age() {
+    let mut model = Model::new();
+    model.add("job_id", "order_id");
+    model.observe();
+    model.drop_column("order_id");
+    model.update_configuration();
+    assert!(model.sends_recent_row(&[("job_id", "a")]));
+    assert!(!model.sends_recent_row(&[]));
+}
+
+#[test]
+fn a_resend_waits_if_the_table_was_rewritten_before_the_relay_saw_the_new_key() {
+    for is_seen_first in [false, true] {
+        let mut model = Model::new();
+        model.replace("order_id", "order_id");
+        if is_seen_first {
+            model.observe();
+        }
+        model.rewritten_file = Some(1);
+        model.observe();
+
+        let tuple = model.tuple(&[("order_id", "perhaps a default")]);
+        let rows = std::iter::once(TableRow::from((OLD_XID, &tuple)));
+        let result = model.observe().check_for_changed_keys(rows, /* is_resend */ true);
+        assert_eq!(result.is_ok(), is_seen_first);
+    }
 }
 
 #[test]

@@ -37,7 +37,8 @@ async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
 
 async fn polling_waits_while_a_key_may_be_a_volatile_default(server: Server) {
     let migration = "UPDATE $table SET note = order_id;
-                     ALTER TABLE $table DROP order_id, ADD job_id text DEFAULT random()::text";
+                     ALTER TABLE $table DROP order_id, ADD job_id text DEFAULT random()::text;
+                     ALTER TABLE $table ALTER job_id DROP DEFAULT";
     let mut fixture = fill_in_after_hold(server, migration).await;
     let setting = "former_columns: {job_id: order_id, order_id: null}";
     fixture.wait_for_status(setting).await;
