@@ -38,8 +38,7 @@ pub(super) async fn check(
             }
             continue;
         }
-        let sql =
-            format!("SELECT FROM {} WHERE {} LIMIT 1", table.name.sql(), state.pending_sql(table));
+        let sql = table.any_row_sql(state.pending_sql(table).as_str());
         if session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await? {
             if entry.is_superseded {
                 // A slot may have delivered these rows before a switch to polling, but the table's progress does not record that.

@@ -57,7 +57,8 @@ impl CommittedRows {
             return Ok(false);
         }
 
-        let from_pending = format!("FROM {} WHERE {}", table.name.sql(), state.pending_sql(table));
+        let pending = state.pending_sql(table);
+        let from_pending = format!("FROM {} WHERE {pending}", table.name.sql());
         let key = (table.oid, table.order_attnum());
         // `is_recorded` and, further down, `is_later` are SQL conditions. The first check of a table has to build `is_recorded`.
         let Some(is_recorded) = self.recorded.get(&key) else {
@@ -65,6 +66,10 @@ impl CommittedRows {
                 Some(order) => record_by_order(session, &order, &from_pending).await?,
                 None => record_by_id(session, table, &from_pending).await?,
             };
+            if !has_rows {
+                let sql = format!("SELECT {}", table.require_names_sql(pending.as_str()));
+                session.execute(ERROR_CONTEXT, Limits::SCAN, &sql).await?;
+            }
             if let Some(condition) = condition {
                 self.recorded.insert(key, condition);
             }
@@ -75,7 +80,7 @@ impl CommittedRows {
         // `past_horizon_sql` tests for `xmin >= horizon`, so with the cutoff's `xmax` as the horizon, it selects the later rows.
         let is_later =
             Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.past_horizon_sql();
-        let sql = format!("SELECT {from_pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
+        let sql = table.any_row_sql(&format!("{pending} AND ({is_recorded} OR NOT {is_later})"));
         session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await
     }
 }

@@ -209,7 +209,8 @@ pub async fn count_rows(
     limit: Option<u64>,
 ) -> Result<u64, Failure> {
     let sql = format!(
-        "SELECT count(*) AS rows FROM (SELECT FROM {} WHERE {condition} LIMIT {}) AS counted",
+        "SELECT CASE WHEN {} THEN count(*) END AS rows FROM (SELECT FROM {} WHERE {condition} LIMIT {}) AS counted",
+        table.require_names_sql(condition),
         table.name.sql(),
         limit.map_or("ALL".to_owned(), |limit| limit.to_string())
     );

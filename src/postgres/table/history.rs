@@ -182,6 +182,23 @@ impl ColumnHistory {
         names.iter().map(String::as_str).filter(is_former).collect()
     }
 
+    /// Returns every name that any column has had.
+    pub fn all_names(&self) -> impl Iterator<Item = &str> {
+        self.names.values().flatten().map(String::as_str)
+    }
+
+    /// Returns the column that had `name` at the latest observation.
+    pub fn column_called(&self, name: &str) -> Option<i16> {
+        self.names.keys().copied().find(|number| {
+            !self.dropped.contains_key(number) && self.latest_name(*number) == Some(name)
+        })
+    }
+
+    /// Whether the definition of any added or replacement column is recorded.
+    pub fn has_definitions(&self) -> bool {
+        !self.definitions.is_empty()
+    }
+
     /// Whether more than one column has had `name`, including the dropped ones.
     pub fn was_name_reused(&self, name: &str) -> bool {
         self.names.keys().filter(|number| self.has_had_name(**number, name)).count() > 1

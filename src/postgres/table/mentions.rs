@@ -33,6 +33,38 @@ impl Table {
         if tests.is_empty() { "false".to_owned() } else { format!("({})", tests.join(" OR ")) }
     }
 
+    /// Returns an SQL condition that is true, unless a column that `sql` mentions has lost its name since the table was described.
+    /// It then fails with "undefined column", as `sql` itself would if no other column had taken the name.
+    ///
+    /// Joined to `sql` with `AND`, it runs once before the scan, and leaves the choice of indexes alone. But the planner discards a whole
+    /// `WHERE` clause that it can prove false, so a query whose empty result is taken as proof must also test this outside that clause.
+    pub fn require_names_sql(&self, sql: &str) -> String {
+        let table = literal(&self.name.sql());
+        let mut cases = Vec::new();
+        for (name, number) in self.columns_mentioned_in(sql) {
+            // SQL has no `RAISE`, so ask about a column that does not exist.
+            cases.push(format!(
+                "WHEN {} THEN has_column_privilege({table}, {}, 'SELECT')",
+                self.has_lost_name_sql(number, &name),
+                literal(&format!("(renamed) {name}"))
+            ));
+        }
+        if cases.is_empty() {
+            return "true".to_owned();
+        }
+        format!("(SELECT CASE {} ELSE true END)", cases.join(" "))
+    }
+
+    /// Returns a query that has one row if any row of the table meets `condition`, and none otherwise. It fails if the condition's
+    /// column names are outdated.
+    pub fn any_row_sql(&self, condition: &str) -> String {
+        format!(
+            "SELECT WHERE CASE WHEN {} THEN EXISTS (SELECT FROM {} WHERE {condition}) END",
+            self.require_names_sql(condition),
+            self.name.sql()
+        )
+    }
+
     /// Returns an SQL condition that holds if the column `number` is not called `name` when the statement runs.
     pub fn has_lost_name_sql(&self, number: i16, name: &str) -> String {
         format!(

@@ -107,12 +107,13 @@ impl Poller {
         if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
             return Ok(());
         }
+        let selected = state.selected_sql(table);
         // The OID comparison guards against another table having taken this one's name.
         let excluded = format!(
-            "{} AND {} AND {} IS NOT TRUE",
+            "{} AND {} AND {} AND {selected} IS NOT TRUE",
             table.has_same_oid_sql(),
             state.certain_events_sql(table),
-            state.selected_sql(table)
+            table.require_names_sql(selected.as_str())
         );
         self.mark_all(session, table, status_column, &excluded).await
     }

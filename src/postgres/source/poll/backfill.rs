@@ -23,7 +23,7 @@ use tracing::info;
 use super::locations::{RowLocations, SortedRows};
 use super::poller::{MIN_POLL_PAUSE, Poller};
 use super::round::ReadCursor;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::rows::block_count_sql;
 use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome};
 use crate::postgres::source::survey::Surveys;
@@ -151,6 +151,14 @@ impl Poller {
         if self.feed.ledger.state.pin_of(table.oid).is_some_and(|pin| pin.error.is_none()) {
             let fix = failure.known_fix();
             tracing::warn!(table = %table.name, %failure, fix, "polling of a table is suspended; its rows stay unpublished");
+        }
+
+        // A column may have been renamed, and on an idle server nothing else would describe the table again.
+        let known = self.feed.ledger.state.pin_of(table.oid).and_then(|pin| pin.error.as_ref());
+        let message = failure.to_string();
+        let is_new = known.is_none_or(|(known_message, _)| *known_message != message);
+        if is_new && failure.is(SqlState::UNDEFINED_COLUMN) {
+            self.must_refresh_catalog = true;
         }
         self.record_pin_error(table.oid, &failure);
     }

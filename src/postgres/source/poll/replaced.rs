@@ -14,7 +14,7 @@ use tracing::info;
 use super::poller::Poller;
 use super::probe::probe_for_rows;
 use crate::config::{PostgresConfig, SourceMode, TableConfig};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::table::{Catalog, Table};
@@ -128,9 +128,15 @@ impl Poller {
             .collect();
         let has_rows = probe_for_rows(session, &probed).await?;
 
-        for table in self.replaced.tables() {
+        for (table, condition) in &probed {
             let oid = table.oid;
             if has_rows.get(&oid) == Some(&false) {
+                // The probe proves nothing if a migration has reassigned the names in its condition.
+                let sql = format!("SELECT WHERE {}", table.has_lost_names_sql(condition));
+                if session.has_rows("checking for new rows", Limits::LOOKUP, &sql).await? {
+                    self.must_refresh_catalog = true;
+                    continue;
+                }
                 info!(table = %table.name, "a replaced table has no rows left to read; polling its successor");
                 self.feed.ledger.record(move |state| state.supersede(oid));
                 self.must_refresh_catalog = true;

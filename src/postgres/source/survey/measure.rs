@@ -69,9 +69,10 @@ impl SurveyRequest {
         );
 
         let name = table.name.sql();
+        let has_same_names = table.require_names_sql(&self.unprocessed_condition);
         // If keys are repeated, the range extends to the table's last row, whether or not that is processed.
         let sql = format!(
-            "SELECT {} AS is_same_server, {} AS is_same_table, {} AS progress, {leftovers} AS leftovers, min({order})::bigint AS first,
+            "SELECT {} AS is_same_server, {} AND {has_same_names} AS is_same_table, {} AS progress, {leftovers} AS leftovers, min({order})::bigint AS first,
                     CASE WHEN {repeats_keys} THEN (SELECT max({order}) FROM {name}) ELSE max({order}) END::bigint AS last,
                     count(*) > count({order}) AS has_unordered, count(*) AS count, {repeats_keys} AS repeats_keys
              FROM {name} WHERE {}",

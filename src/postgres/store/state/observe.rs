@@ -111,6 +111,7 @@ impl State {
     /// Moves the entry of `member`, which has become a partition or child of `root`, into that of `root`. The root is pinned, and
     /// its backfill omits the rows that were already processed in `member`.
     fn merge_into_root(&mut self, member: &Table, root: &Table) {
+        self.edit_entry(member.oid, |entry| entry.number_conditions(member));
         let Some(TableEntry { pin, key, leftovers, exemptions, .. }) =
             self.entry(member.oid).cloned()
         else {
@@ -206,6 +207,7 @@ impl State {
         }
 
         self.edit_entry(table.oid, |entry| {
+            entry.number_conditions(table);
             entry.columns = Arc::clone(table.resolver.history());
             entry.mark =
                 entry.mark.as_ref().map(|status_column| status_column.with_current_name(table));
@@ -318,8 +320,7 @@ impl State {
             // Forget the partitions' progress, and the record of the latest backfill.
             entry.partitions.clear();
             entry.closed_gap = None;
-            // A restore renumbers the columns, so only their history can identify those of the filter.
-            entry.filter_columns = None;
+            entry.renumber_filter(table);
             let key = entry.key.as_ref().map(|key| key.for_logical_copy(table));
             let leftovers = entry.leftovers.iter().map(Leftovers::for_logical_copy).collect();
             (table.oid, TableEntry { progress: Progress::default(), pin, key, leftovers, ..entry })

@@ -57,10 +57,11 @@ impl State {
         if entry.key.is_some() || entry.filter == table.filter {
             return entry.filter.clone();
         }
-        Some(entry.filter_selection()?.current_sql(table))
+        Some(entry.numbered(&entry.filter_selection()?, table).current_sql(table))
     }
 
     /// Like [`State::row_filter_sql`], but true for every row if a migration has reassigned its names since `table` was described.
+    /// No index can serve this condition.
     fn possible_events_sql(&self, table: &Table) -> Condition {
         let Some(filter) = self.current_filter(table) else { return Condition::always() };
         Condition::from_sql(format!("({filter}) OR {}", table.has_lost_names_sql(&filter)))
@@ -112,26 +113,28 @@ impl State {
                 || entry.leftovers.iter().any(|it| !it.applies_to(table)))
     }
 
-    /// Returns the condition for the events that no selection has excluded.
+    /// Returns the condition for the events that no selection has excluded. It fails if a migration has reassigned its names since
+    /// `table` was described; see [`Table::require_names_sql`].
     pub fn selected_sql(&self, table: &Table) -> Condition {
-        // Polling by a status column finds a missed row later, and its partial index requires the plain filter.
-        let events = match self.polled_status_column(table) {
-            Some(_) => self.row_filter_sql(table),
-            None => self.possible_events_sql(table),
-        };
-        self.combine_selections(table, &events, Selection::guarded_sql)
+        let selected = self.unguarded_selected_sql(table);
+        let has_selections = self.pin_of(table.oid).is_some_and(|pin| !pin.selections.is_empty());
+        // Polling by a status column finds a row later if the filter has missed it.
+        let may_skip_by_filter =
+            self.polled_status_column(table).is_none() && self.current_filter(table).is_some();
+        if !has_selections && !may_skip_by_filter {
+            return selected;
+        }
+        let guard = table.require_names_sql(selected.as_str());
+        Condition::from_sql(format!("{guard} AND {}", selected.without_parentheses()))
     }
 
-    fn combine_selections(
-        &self,
-        table: &Table,
-        events: &Condition,
-        to_sql: fn(&Selection, &Table) -> String,
-    ) -> Condition {
+    fn unguarded_selected_sql(&self, table: &Table) -> Condition {
+        let events = self.row_filter_sql(table);
+        let Some(entry) = self.entry(table.oid) else { return Condition::from_sql(events) };
         // A selection applies only to the rows that the progress `scope` covers, so all later rows pass. The newline ends any `--`
         // comment in an operator's condition.
         let term = |selection: &Selection| {
-            let condition = to_sql(selection, table);
+            let condition = entry.numbered(selection, table).current_sql(table);
             match &selection.scope {
                 Some(scope) => {
                     format!(" AND (({condition}\n) OR {})", scope.unprocessed_sql(table))
@@ -150,11 +153,9 @@ impl State {
     }
 
     /// Like [`State::unprocessed_sql`], for use within a new [`Selection`]. It omits the test that the columns still have their
-    /// current names, which would select every row after a later rename.
+    /// current names, which would fail after a later rename.
     pub fn storable_unprocessed_sql(&self, table: &Table) -> Condition {
-        let selected =
-            self.combine_selections(table, &self.row_filter_sql(table), Selection::current_sql);
-        self.unprocessed_among_sql(table, &selected)
+        self.unprocessed_among_sql(table, &self.unguarded_selected_sql(table))
     }
 
     fn unprocessed_among_sql(&self, table: &Table, selected: &Condition) -> Condition {

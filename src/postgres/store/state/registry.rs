@@ -98,7 +98,7 @@ pub struct TableEntry {
     /// The SQL condition for the rows that are this relay's events. It still applies after the publication is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
-    /// The `attnum` of each column that `filter` names. It is `None` if an earlier release or another database stored the filter.
+    /// The `attnum` of each column that `filter` names. It is `None` if an earlier release stored the filter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filter_columns: Option<BTreeMap<String, i16>>,
     /// If `filter` is a shard's predicate, the column and hash function that it uses. The recorded key is kept even if the table

@@ -25,6 +25,48 @@ impl TableEntry {
         Some(Selection { condition, columns: self.filter_columns.clone(), scope: None })
     }
 
+    /// Returns one of this entry's conditions with column numbers. An earlier release stored none and evaluated the condition by name,
+    /// so each name means the column that had it in the entry's history. It is in doubt if another column has taken it since.
+    pub(super) fn numbered(&self, selection: &Selection, table: &Table) -> Selection {
+        let mut columns = selection.original_columns(table);
+        if selection.columns.is_none() && !self.has_doubted_reused_names() {
+            for (name, number) in &mut columns {
+                if let Some(recorded) = self.columns.column_called(name) {
+                    let has_moved = table.column_number(name).is_some_and(|it| it != recorded);
+                    *number = if has_moved { UNKNOWN_COLUMN } else { recorded };
+                }
+            }
+        }
+        Selection { columns: Some(columns), ..selection.clone() }
+    }
+
+    /// Whether the entry is known to come from a release that waited at every reused name. Its history can have a replacement column
+    /// that no read has used, and that may still be empty.
+    fn has_doubted_reused_names(&self) -> bool {
+        let error = self.pin.as_ref().and_then(|pin| pin.error.as_ref());
+        let is_waiting = error.is_some_and(|(message, _)| message.contains(NOTE_REPLACED));
+        // That release was also the first to record the definitions of added columns.
+        is_waiting || self.columns.has_definitions()
+    }
+
+    /// Stores the column numbers of the conditions that lack them. This must precede any update of the entry's history.
+    pub(super) fn number_conditions(&mut self, table: &Table) {
+        let recorded = self.clone();
+        if let Some(filter) = recorded.filter_selection() {
+            self.filter_columns = recorded.numbered(&filter, table).columns;
+        }
+        let closed_pin = self.closed_gap.as_mut().map(|gap| &mut gap.pin);
+        for selection in self.pin.iter_mut().chain(closed_pin).flat_map(|pin| &mut pin.selections) {
+            *selection = recorded.numbered(selection, table);
+        }
+    }
+
+    /// Finds the filter's columns in a restored table. A restore renumbers them, so only the table's history can identify them.
+    pub(super) fn renumber_filter(&mut self, table: &Table) {
+        self.filter_columns = None;
+        self.filter_columns = self.filter_selection().map(|filter| filter.original_columns(table));
+    }
+
     /// Binds the stored conditions to the accepted replacements of their columns, so that they follow those through later renames.
     pub(super) fn bind_replacements(&mut self, table: &Table) {
         if let Some(mut filter) = self.filter_selection() {
@@ -78,14 +120,6 @@ impl Selection {
         names.into_iter().find(|name| mentions(message, &placeholder(name, NOTE_REPLACED)))
     }
 
-    /// Returns the condition to execute. It excludes no row if a migration has reassigned its names since `table` was described.
-    /// That sends no unwanted row, because reading a page with an outdated description fails.
-    pub(super) fn guarded_sql(&self, table: &Table) -> String {
-        let condition = self.current_sql(table);
-        // The newline ends any `--` comment in the condition.
-        format!("({condition}\n) OR {}", table.has_lost_names_sql(&condition))
-    }
-
     /// Returns the condition in terms of the table's current column names.
     pub(super) fn current_sql(&self, table: &Table) -> String {
         let condition = &self.condition;
@@ -135,7 +169,10 @@ impl Selection {
             return columns.clone();
         }
         let history = table.resolver.history();
-        let mut columns = BTreeMap::new();
+        // Include the names of dropped columns, so that a column which takes one later needs confirmation.
+        let mentioned = history.all_names().filter(|name| mentions(&self.condition, name));
+        let mut columns: BTreeMap<String, i16> =
+            mentioned.map(|name| (name.to_owned(), UNKNOWN_COLUMN)).collect();
         for column in &table.shape.columns {
             let mut names = history.former_names(&column.name);
             names.push(&column.name);

@@ -19,6 +19,9 @@ scenarios!(
     a_leftover_entry_does_not_confirm_another_replacement,
     a_condition_without_numbers_follows_a_rename,
     a_condition_without_numbers_waits_at_a_reused_name,
+    an_upgrade_keeps_a_condition_on_a_name_that_was_reused_earlier,
+    an_upgrade_keeps_a_filter_on_a_name_that_was_reused_earlier,
+    a_swap_that_makes_the_condition_provably_false_skips_no_row,
 );
 
 async fn a_backfill_condition_follows_renames(fixture: Fixture) -> ScenarioResult {
@@ -190,4 +193,52 @@ async fn a_condition_without_numbers_waits_at_a_reused_name(
 ) -> ScenarioResult {
     request_without_numbers(&fixture).await;
     replace_and_confirm_column(&mut fixture).await
+}
+
+/// Rewrites the stored state as that of an earlier release, under which the column `unwanted` was once called `wanted`.
+async fn record_earlier_reuse(fixture: &Fixture) {
+    let update = r#"
+        UPDATE pgoutbox.relay SET epoch = txid_current(),
+            resend = replace(resend::text, '["unwanted"]', '["wanted", "unwanted"]')::jsonb
+                #- ARRAY['tables', 'outbox'::regclass::oid::text, 'filter_columns']
+        WHERE slot LIKE '%/state' AND strpos(resend::text, '["unwanted"]') > 0 RETURNING slot"#;
+    assert_eq!(fixture.sql.rows(update).await.len(), 1);
+}
+
+async fn an_upgrade_keeps_a_condition_on_a_name_that_was_reused_earlier(
+    fixture: Fixture,
+) -> ScenarioResult {
+    request_without_numbers(&fixture).await;
+    record_earlier_reuse(&fixture).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+async fn an_upgrade_keeps_a_filter_on_a_name_that_was_reused_earlier(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    store_row_filter(&mut fixture).await;
+    record_earlier_reuse(&fixture).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+/// After the swap, the planner discards the survey's whole `WHERE` clause, because it contradicts a constraint.
+async fn a_swap_that_makes_the_condition_provably_false_skips_no_row(
+    fixture: Fixture,
+) -> ScenarioResult {
+    request_wanted_rows(&fixture, "wanted").await;
+    fixture.run_sql("ALTER DATABASE $name SET constraint_exclusion = on").await;
+    fixture
+        .run_sql("UPDATE outbox SET unwanted = false; ALTER TABLE outbox ADD CHECK (NOT unwanted)")
+        .await;
+    // Without a scope, the condition applies to every row, so the planner can refute it.
+    fixture.run_sql(
+        "UPDATE pgoutbox.relay SET epoch = txid_current(),
+             resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'pin', 'selections', '0', 'scope']
+         WHERE slot LIKE '%/state'").await;
+
+    let migration = fixture.open_transaction("LOCK outbox IN ROW EXCLUSIVE MODE").await;
+    let relay = Relay::start(&fixture.settings);
+    fixture.wait_for_stored_state("registry::text ~ 'transaction of pid'").await;
+    migration.run(&format!("{SWAP_NAMES}; COMMIT")).await;
+    expect_first_deliveries(&relay, &[2]).await
 }

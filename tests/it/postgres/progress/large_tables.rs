@@ -30,6 +30,7 @@ scenarios!(
     stale_statistics_do_not_make_each_page_read_all_remaining_rows,
     rows_that_move_during_a_backfill_are_sent_in_order,
     a_long_read_keeps_the_lease,
+    polling_uses_a_partial_index_on_the_row_filter,
     a_larger_gap_causes_no_more_scans,
     a_larger_round_causes_no_more_scans,
     rows_that_change_during_a_round_are_not_skipped,
@@ -78,6 +79,24 @@ async fn stale_statistics_do_not_make_each_page_read_all_remaining_rows(
     let rows = statistic_after_backfill(&fixture, "idx_tup_fetch").await?;
     // If each of the 50 pages fetched all remaining rows, there would be about 25,000 fetches.
     if rows < 10_000 { Ok(()) } else { Err(format!("{rows} index fetches for 1,000 rows")) }
+}
+
+async fn polling_uses_a_partial_index_on_the_row_filter(mut fixture: Fixture) -> ScenarioResult {
+    fixture.run_sql("ALTER PUBLICATION $name SET TABLE outbox WHERE (seq % 1000 = 0)").await;
+    fixture.set_source_option("mode", "table");
+    // Without receipts there is no audit, which could use the index too.
+    fixture.set_source_option("receipts", "off");
+    fixture.admin_command(&["init"]);
+    insert_shuffled(&fixture, &(1..=3000)).await;
+    fixture
+        .run_sql("CREATE INDEX own_rows ON outbox (xid, seq) WHERE seq % 1000 = 0; ANALYZE outbox")
+        .await;
+
+    let mut relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[1000, 2000, 3000]).await?;
+    relay.terminate().await;
+    let scans = final_statistic(&fixture, "pg_stat_get_numscans('own_rows'::regclass)").await;
+    if scans > 0 { Ok(()) } else { Err("no plan has used the partial index".to_owned()) }
 }
 
 /// Runs a relay until it has delivered the events 1 to 1,000, and then reads `expression` from `pg_stat_user_tables`.
