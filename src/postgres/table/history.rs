@@ -194,6 +194,12 @@ impl ColumnHistory {
         })
     }
 
+    /// Whether `name` has passed between two columns that are both older than the history, as in a swap.
+    pub fn was_name_exchanged(&self, name: &str) -> bool {
+        let original_columns = self.names.keys().filter(|number| !self.was_added(**number));
+        original_columns.filter(|number| self.has_had_name(**number, name)).count() > 1
+    }
+
     /// Whether the definition of any added or replacement column is recorded.
     pub fn has_definitions(&self) -> bool {
         !self.definitions.is_empty()

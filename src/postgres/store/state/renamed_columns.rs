@@ -31,7 +31,10 @@ impl TableEntry {
         let mut columns = selection.original_columns(table);
         if selection.columns.is_none() && !self.has_doubted_reused_names() {
             for (name, number) in &mut columns {
-                if let Some(recorded) = self.columns.column_called(name) {
+                // After a swap, the condition may have been written for either column.
+                if let Some(recorded) = self.columns.column_called(name)
+                    && !self.columns.was_name_exchanged(name)
+                {
                     let has_moved = table.column_number(name).is_some_and(|it| it != recorded);
                     *number = if has_moved { UNKNOWN_COLUMN } else { recorded };
                 }

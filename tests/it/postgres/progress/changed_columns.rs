@@ -21,6 +21,7 @@ scenarios!(
     a_condition_without_numbers_waits_at_a_reused_name,
     an_upgrade_keeps_a_condition_on_a_name_that_was_reused_earlier,
     an_upgrade_keeps_a_filter_on_a_name_that_was_reused_earlier,
+    an_upgrade_asks_which_column_a_swapped_name_means,
     a_swap_that_makes_the_condition_provably_false_skips_no_row,
 );
 
@@ -125,6 +126,11 @@ async fn store_row_filter(fixture: &mut Fixture) {
 /// Replaces `wanted` with an empty column, and expects event 2 once that is filled and confirmed as the printed fix says.
 async fn replace_and_confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     fixture.run_sql("ALTER TABLE outbox DROP wanted; ALTER TABLE outbox ADD wanted boolean").await;
+    confirm_column(fixture).await
+}
+
+/// Starts a relay, applies the `former_columns` entry that it asks for, and expects only the wanted event.
+async fn confirm_column(fixture: &mut Fixture) -> ScenarioResult {
     let mut relay = Relay::start(&fixture.settings);
     let printed_setting = |status: &Value| {
         let texts = [&status["fix"], &status["reason"], &status["monitor"]["gaps"][0]["fix"]];
@@ -196,13 +202,28 @@ async fn a_condition_without_numbers_waits_at_a_reused_name(
 }
 
 /// Rewrites the stored state as that of an earlier release, under which the column `unwanted` was once called `wanted`.
-async fn record_earlier_reuse(fixture: &Fixture) {
+async fn record_earlier_swap(fixture: &Fixture) {
     let update = r#"
         UPDATE pgoutbox.relay SET epoch = txid_current(),
             resend = replace(resend::text, '["unwanted"]', '["wanted", "unwanted"]')::jsonb
                 #- ARRAY['tables', 'outbox'::regclass::oid::text, 'filter_columns']
         WHERE slot LIKE '%/state' AND strpos(resend::text, '["unwanted"]') > 0 RETURNING slot"#;
     assert_eq!(fixture.sql.rows(update).await.len(), 1);
+}
+
+/// Like [`record_earlier_swap`], but the columns count as added since the history began, so one has replaced the other.
+async fn record_earlier_reuse(fixture: &Fixture) {
+    record_earlier_swap(fixture).await;
+    fixture.run_sql(
+        "UPDATE pgoutbox.relay SET epoch = txid_current(),
+             resend = jsonb_set(resend, ARRAY['tables', attrelid::text, 'columns', 'last_original_number'], to_jsonb(attnum - 1))
+         FROM pg_attribute WHERE slot LIKE '%/state' AND attrelid = 'outbox'::regclass AND attname = 'wanted'").await;
+}
+
+async fn an_upgrade_asks_which_column_a_swapped_name_means(mut fixture: Fixture) -> ScenarioResult {
+    store_row_filter(&mut fixture).await;
+    record_earlier_swap(&fixture).await;
+    confirm_column(&mut fixture).await
 }
 
 async fn an_upgrade_keeps_a_condition_on_a_name_that_was_reused_earlier(
