@@ -8,18 +8,33 @@
 //! name of the set of shards, or else of the slot. Only `init` and the mover write it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::observation::Observation;
 use super::table::ScheduleTable;
 use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
 /// Selects an [`Observation`], if the table exists.
 const OBSERVE: &str = include_str!("observe.sql");
+
+/// Selects a [`LossTime`], unless all pending rows follow the migration.
+const LOSS_TIME: &str = include_str!("loss_time.sql");
+
+/// The limits for [`LOSS_TIME`], which scans the whole table.
+const LOSS_TIME_LIMITS: Limits = Limits::INHERITED
+    .with(QuerySetting::NoRowSecurity)
+    .with_statement(Duration::from_secs(45))
+    .with_lock(Duration::from_millis(100));
+
+#[derive(Deserialize)]
+struct LossTime {
+    micros: i64,
+}
 
 /// What the relay has observed of a schedule table. It is stored, and read by `layout.sql`, so the field names must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -33,6 +48,7 @@ pub(super) struct ScheduleHistory {
     /// The existing columns, under their current and former names.
     columns: BTreeMap<String, RecordedColumn>,
     /// The server's time when the relay noticed that each name had lost its column, in microseconds since 1970.
+    /// A loss from before the first observation has the time that [`LOSS_TIME`] estimates.
     losses: BTreeMap<String, i64>,
 }
 
@@ -89,11 +105,6 @@ impl ScheduleHistory {
             next.columns.insert(name.clone(), recorded);
         }
 
-        if self.identity.is_empty() {
-            for name in current.names_lost_since_creation() {
-                next.losses.insert(name.to_owned(), current.now_micros);
-            }
-        }
         for (name, old) in &self.columns {
             let survivor = current.columns.iter().find(|it| has_become(old, it.number));
             let is_kept = match (survivor, current.column(name)) {
@@ -173,7 +184,10 @@ impl ScheduleTable {
         let Some(current) = self.read_columns(session).await? else { return Ok(None) };
         self.observed_columns =
             current.columns.iter().map(|it| format!("{} {}", it.number, it.name)).collect();
-        let next = self.history.observe(&current);
+        let mut next = self.history.observe(&current);
+        if self.history.identity.is_empty() {
+            next.losses.extend(Box::pin(self.unrecorded_losses(session, &current)).await?);
+        }
         if next == self.history {
             return Ok(None);
         }
@@ -187,6 +201,26 @@ impl ScheduleTable {
             self.history.sql(),
             literal(stored.as_deref().unwrap_or_default()),
         )))
+    }
+
+    /// Returns the losses from before the first observation that can affect a pending row, with their times.
+    async fn unrecorded_losses(
+        &self,
+        session: &SqlSession,
+        current: &Observation,
+    ) -> Result<BTreeMap<String, i64>, Failure> {
+        let mut losses = BTreeMap::new();
+        for name in current.names_lost_since_creation() {
+            let number =
+                current.column(name).map_or_else(|| "NULL".to_owned(), |it| it.number.to_string());
+            let sql = self.sql(&LOSS_TIME.replace("$column_number$", &number));
+            let times: Vec<LossTime> =
+                session.fetch(&self.error_context(), LOSS_TIME_LIMITS, &sql).await?;
+            if let Some(time) = times.first() {
+                losses.insert(name.to_owned(), time.micros);
+            }
+        }
+        Ok(losses)
     }
 
     async fn read_columns(&self, session: &SqlSession) -> Result<Option<Observation>, Failure> {

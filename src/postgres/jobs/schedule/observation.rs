@@ -56,11 +56,11 @@ impl Observation {
     }
 
     /// Returns the names that appear to have lost their column since the table's creation.
-    pub(super) fn names_lost_since_creation(&self) -> Vec<&str> {
-        let mut names = Vec::new();
+    pub(super) fn names_lost_since_creation(&self) -> BTreeSet<&str> {
+        let mut names = BTreeSet::new();
         for column in &self.columns {
             if self.was_added(column) && column.was_defined_with_drop {
-                names.push(column.name.as_str());
+                names.insert(column.name.as_str());
             }
         }
 
@@ -74,7 +74,7 @@ impl Observation {
                 None => self.has_dropped_column && !has_former_name,
             };
             if is_lost && !copied.is_fresh {
-                names.push(copied.name.as_str());
+                names.insert(copied.name.as_str());
             }
         }
         names

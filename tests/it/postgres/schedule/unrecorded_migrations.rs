@@ -6,7 +6,11 @@ use super::{Fixture, SCHEDULE_TABLE, wait_for_event_types};
 use crate::admin::setup::check;
 use crate::support::{Relay, Server};
 
-on_postgres!(lost_values_are_found_without_a_current_record, harmless_migrations_need_no_record);
+on_postgres!(
+    lost_values_are_found_without_a_current_record,
+    harmless_migrations_need_no_record,
+    only_rows_from_before_an_unrecorded_migration_wait
+);
 
 const OUTBOX: &str = "CREATE TABLE outbox (
     id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, payload jsonb, unused text,
@@ -25,7 +29,14 @@ async fn lost_values_are_found_without_a_current_record(server: Server) {
     let add = "ALTER TABLE pgoutbox.scheduled_outbox ADD aggregate_id text";
     let add_with_default =
         "ALTER TABLE pgoutbox.scheduled_outbox ADD aggregate_id text DEFAULT 'x'";
-    for steps in [[FORGET, drop, add], [drop, add_with_default, RESTORE], [RESTORE, drop, add]] {
+    let add_with_rewrite =
+        "ALTER TABLE pgoutbox.scheduled_outbox ADD aggregate_id text DEFAULT random()::text";
+    for steps in [
+        [FORGET, drop, add],
+        [FORGET, drop, add_with_rewrite],
+        [drop, add_with_default, RESTORE],
+        [RESTORE, drop, add],
+    ] {
         let fixture = fixture_with_due_row(server).await;
         for step in steps {
             fixture.run_sql(step).await;
@@ -52,6 +63,42 @@ async fn harmless_migrations_need_no_record(server: Server) {
 
         let mut relay = Relay::start(&fixture.settings);
         assert_eq!(wait_for_event_types(&mut relay, 1).await, [Value::Null]);
+    }
+}
+
+async fn only_rows_from_before_an_unrecorded_migration_wait(server: Server) {
+    for (default, has_old_row) in [("random()::text", false), ("NULL", true)] {
+        let fixture = Fixture::initialized(server).await;
+        fixture.run_sql("ALTER TABLE outbox ALTER event_type DROP NOT NULL").await;
+        if has_old_row {
+            fixture.add_events("old", "1 day").await;
+        }
+        for statement in [
+            format!("UPDATE {SCHEDULE_TABLE} SET schedule_created_at = now() - interval '1 day'"),
+            format!(
+                "ALTER TABLE {SCHEDULE_TABLE} DROP event_type, ADD event_type text DEFAULT {default}"
+            ),
+        ] {
+            fixture.run_sql(&statement).await;
+        }
+        fixture.add_events("NULL", "0").await;
+        // Neither of these changes may make the migration look newer than that row.
+        fixture
+            .run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} ALTER event_type SET STATISTICS 10"))
+            .await;
+        fixture.run_sql(&format!("CLUSTER {SCHEDULE_TABLE} USING scheduled_outbox_pkey")).await;
+        fixture.run_sql(FORGET).await;
+
+        let mut relay = Relay::start(&fixture.settings);
+        assert_eq!(wait_for_event_types(&mut relay, 1).await, [Value::Null]);
+
+        if has_old_row {
+            // The row still waits, although this update gives it a new transaction ID.
+            fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now()")).await;
+            relay
+                .wait_for_log(&["scheduled events are delayed", "no value for `event_type`"])
+                .await;
+        }
     }
 }
 
