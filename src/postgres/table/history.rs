@@ -67,8 +67,9 @@ pub struct ColumnHistory {
     /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
-    /// For each of those columns, the server's time when the relay noticed the latest step of the replacement, in microseconds since
-    /// 1970. A replacement that an earlier release saw completed has none, so that an upgrade holds no events.
+    /// For each column in `replaced_at`, the server's time when the relay noticed the switch to it, or the later drop of a column that
+    /// it had displaced, in microseconds since 1970. Earlier releases did not record this. Their completed replacements need no
+    /// evidence of a row's age, so that an upgrade holds no events.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     completed_at_micros: BTreeMap<i16, i64>,
     /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
@@ -78,7 +79,7 @@ pub struct ColumnHistory {
     /// the table was rewritten before the relay first saw them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     unknown_defaults: BTreeSet<i16>,
-    /// The table's rewritten files as last seen. A new one reveals another rewrite.
+    /// The value of [`CurrentColumns::rewritten_files`] at the last observation. A new `relfilenode` reveals a rewrite since then.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     rewritten_files: BTreeSet<u32>,
     /// The latest definition of each added or replacement column. A replacement that an earlier release accepted has none, and

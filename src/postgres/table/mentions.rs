@@ -37,7 +37,8 @@ impl Table {
     /// It then fails with "undefined column", as `sql` itself would if no other column had taken the name.
     ///
     /// Joined to `sql` with `AND`, it runs once before the scan, and leaves the choice of indexes alone. But the planner discards a whole
-    /// `WHERE` clause that it can prove false, so a query whose empty result is taken as proof must also test this outside that clause.
+    /// `WHERE` clause that it can prove false, including this test. If the caller concludes from an empty result that no row matches,
+    /// it must also run the test outside that clause, as [`Table::any_row_sql`] does.
     pub fn require_names_sql(&self, sql: &str) -> String {
         let table = literal(&self.name.sql());
         let mut cases = Vec::new();

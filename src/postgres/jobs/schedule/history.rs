@@ -22,7 +22,7 @@ use crate::primitives::failure::Failure;
 /// Selects an [`Observation`], if the table exists.
 const OBSERVE: &str = include_str!("observe.sql");
 
-/// Selects a [`LossTime`], unless all pending rows follow the migration.
+/// Estimates the time of an unrecorded migration, as a [`LossTime`]. It selects no row if all pending rows are newer than the migration.
 const LOSS_TIME: &str = include_str!("loss_time.sql");
 
 /// The limits for [`LOSS_TIME`], which scans the whole table.
@@ -203,7 +203,8 @@ impl ScheduleTable {
         )))
     }
 
-    /// Returns the losses from before the first observation that can affect a pending row, with their times.
+    /// Returns the names whose columns were dropped before the first observation, each with the estimated time of the drop.
+    /// A name is omitted if all pending rows are newer than that migration.
     async fn unrecorded_losses(
         &self,
         session: &SqlSession,

@@ -1,4 +1,5 @@
--- One row, if a pending row can precede an unrecorded migration: the creation time up to which rows count as older than it.
+-- Estimates the time of an unrecorded migration. Rows that were created up to that time count as older than the migration.
+-- The result is empty if all pending rows are newer.
 -- The result is a time because an update changes a row's `xmin`, but not its creation time.
 -- The mask makes each age unsigned, since `age` turns negative after two billion transactions.
 WITH creation AS (
@@ -9,7 +10,8 @@ WITH creation AS (
                     min(age(xmin)::bigint & 4294967295) FILTER (WHERE attnum = $column_number$)) AS migration_age
     FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND NOT xmin = (SELECT created_by FROM creation)
 ), last_rewrite AS (
-    -- A rewrite by `ALTER TABLE` gives its transaction ID to all rows, which hides their age, and to the link to the TOAST table.
+    -- A rewrite by `ALTER TABLE` sets the `xmin` of every row, which hides its age. The `pg_depend` row of the TOAST table
+    -- gets the same `xmin`, and so identifies that transaction.
     SELECT link.xmin AS rewritten_by FROM pg_class AS class
     JOIN pg_depend AS link ON link.classid = 'pg_class'::regclass AND link.objid = class.reltoastrelid AND link.deptype = 'i'
     WHERE class.oid = $schedule_name$::regclass AND NOT link.xmin = (SELECT created_by FROM creation)

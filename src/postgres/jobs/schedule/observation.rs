@@ -1,5 +1,5 @@
 //! Describes a schedule table as the catalog shows it, and infers the migrations that the module `history` could not watch, because
-//! they came before its first record or next to a restore.
+//! they ran before it first recorded the table, or between its last record before a dump and its first one after the restore.
 //!
 //! The main evidence is the order of the columns, which a restore keeps although it renumbers them. A schedule table has first the
 //! columns that its creation *copied* from the outbox, then its *own* ones, such as `deliver_at`, and then those *added* since.
@@ -80,8 +80,10 @@ impl Observation {
         names
     }
 
-    /// Returns the number up to which the outbox's columns existed when the schedule table was created. It counts on from the last
-    /// copied column that both tables still have, and returns `None` if there is no such column.
+    /// Estimates the outbox's highest column number at the time when the schedule table was created.
+    ///
+    /// It takes the outbox's number for the last copied column that both tables still have, and adds one for each column that was
+    /// copied after it. Returns `None` if the tables share no copied column.
     fn last_copied_outbox_number(&self) -> Option<i16> {
         let first_own = self.columns.iter().find(|it| it.is_own)?.number;
         let copies = self.columns.iter().filter(|it| it.number < first_own);
@@ -105,7 +107,8 @@ impl Observation {
     ) -> BTreeMap<i16, i16> {
         let old_numbers: BTreeSet<i16> = recorded.values().copied().collect();
         let mut survivors = BTreeMap::new();
-        // These are the two numbers of the previous survivor, and the numbers of the columns with unknown names that follow it.
+        // `previous_old` and `previous_new` are the numbers of the last matched column before and after the restore.
+        // `unknown` collects the columns after it whose names are not in `recorded`.
         let mut previous_old = 0_i16;
         let mut previous_new = 0_i16;
         let mut unknown = Vec::new();

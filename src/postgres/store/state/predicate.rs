@@ -113,8 +113,8 @@ impl State {
                 || entry.leftovers.iter().any(|it| !it.applies_to(table)))
     }
 
-    /// Returns the condition for the events that no selection has excluded. It fails if a migration has reassigned its names since
-    /// `table` was described; see [`Table::require_names_sql`].
+    /// Returns the condition for the events that no selection has excluded. Where an outdated column name could skip rows permanently,
+    /// the SQL raises an error if that column has lost its name since `table` was described; see [`Table::require_names_sql`].
     pub fn selected_sql(&self, table: &Table) -> Condition {
         let selected = self.unguarded_selected_sql(table);
         let has_selections = self.pin_of(table.oid).is_some_and(|pin| !pin.selections.is_empty());

@@ -25,8 +25,10 @@ impl TableEntry {
         Some(Selection { condition, columns: self.filter_columns.clone(), scope: None })
     }
 
-    /// Returns one of this entry's conditions with column numbers. An earlier release stored none and evaluated the condition by name,
-    /// so each name means the column that had it in the entry's history. It is in doubt if another column has taken it since.
+    /// Returns `selection`, one of this entry's conditions, with the number of each column that it names.
+    ///
+    /// Earlier releases stored no numbers and evaluated the condition by name, so a name means the column that had it when the entry's
+    /// history was last updated. If another column has taken the name since, it maps to [`UNKNOWN_COLUMN`].
     pub(super) fn numbered(&self, selection: &Selection, table: &Table) -> Selection {
         let mut columns = selection.original_columns(table);
         if selection.columns.is_none() && !self.has_doubted_reused_names() {
@@ -43,8 +45,8 @@ impl TableEntry {
         Selection { columns: Some(columns), ..selection.clone() }
     }
 
-    /// Whether the entry is known to come from a release that waited at every reused name. Its history can have a replacement column
-    /// that no read has used, and that may still be empty.
+    /// Whether the entry is known to come from a release that stopped reading if several columns had had a name in a condition.
+    /// Its history may then give that name to a replacement column that is unconfirmed and still empty, so it cannot identify the column.
     fn has_doubted_reused_names(&self) -> bool {
         let error = self.pin.as_ref().and_then(|pin| pin.error.as_ref());
         let is_waiting = error.is_some_and(|(message, _)| message.contains(NOTE_REPLACED));

@@ -42,7 +42,8 @@ pub(super) struct Replacement<'a> {
     pub(super) displaced_indexes: Option<Vec<usize>>,
     /// Rows written by this transaction or a later one are not checked for lost values. With `None`, all rows are checked.
     pub(super) trusted_from_xid: Option<u32>,
-    /// What must support a row's transaction ID. With `None`, as for a column outside the key, `xmin` is enough.
+    /// The columns that must confirm that a row with a later transaction ID was inserted after the replacement, and not just updated.
+    /// With `None`, as for a column outside the key, the transaction ID is enough.
     pub(super) age_evidence: Option<AgeEvidence>,
     pub(super) number: i16,
     pub(super) is_in_key: bool,

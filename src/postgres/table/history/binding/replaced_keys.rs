@@ -26,9 +26,9 @@ impl ColumnResolver {
     /// Fails if a row that was read from the table may have had another key before a replacement. While the old column exists,
     /// the two values are compared.
     ///
-    /// Once it is dropped, the application must have written the new column itself, or the keys must count as copied. They can do so
-    /// only if the column's defaults are known, so that `check_for_lost_values` finds every row that the copy has missed.
-    /// Otherwise only a `null` entry releases an older row.
+    /// Once it is dropped, a row passes if the application must have written its new key. All rows pass in a resend, or if a predecessor
+    /// is declared, but only if the new column's defaults are known: `check_for_lost_values` needs them to find the rows whose keys were
+    /// not copied. If the defaults are unknown, only a `null` entry releases an older row.
     pub fn check_for_changed_keys<'a>(
         &self,
         rows: impl Iterator<Item = TableRow<'a>>,
