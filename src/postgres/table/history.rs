@@ -75,6 +75,9 @@ pub struct ColumnHistory {
     /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     initial_defaults: BTreeMap<i16, String>,
+    /// Every constant default that an added or replacement column was seen to have. Rows keep a default after it is changed or dropped.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    observed_defaults: BTreeMap<i16, BTreeSet<String>>,
     /// The added or replacement columns in which a default cannot be told from a copied value. They have had a computed default, or
     /// the table was rewritten before the relay first saw them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -295,14 +298,17 @@ impl ColumnHistory {
             }
         }
         next.record_definitions(self, current);
-        next.record_unknown_defaults(self, current);
+        next.record_defaults(self, current);
         next
     }
 
-    fn record_unknown_defaults(&mut self, previous: &Self, current: &CurrentColumns) {
+    fn record_defaults(&mut self, previous: &Self, current: &CurrentColumns) {
         let was_rewritten = !current.rewritten_files.is_subset(&previous.rewritten_files);
         self.rewritten_files.clone_from(&current.rewritten_files);
         for number in self.definitions.keys() {
+            if let Some(default) = current.constant_defaults.get(number) {
+                self.observed_defaults.entry(*number).or_default().insert(default.clone());
+            }
             let may_be_forgotten = was_rewritten
                 && self.was_added(*number)
                 && !previous.names.contains_key(number)
@@ -571,6 +577,11 @@ impl ColumnHistory {
                 .initial_defaults
                 .iter()
                 .map(|(old, default)| (renumber(old), default.clone()))
+                .collect(),
+            observed_defaults: self
+                .observed_defaults
+                .iter()
+                .map(|(old, defaults)| (renumber(old), defaults.clone()))
                 .collect(),
             unknown_defaults,
             rewritten_files: current.rewritten_files.clone(),

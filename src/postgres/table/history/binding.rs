@@ -222,7 +222,8 @@ impl ColumnResolver {
         let initial =
             self.current.fast_defaults.get(&number).or(self.history.initial_defaults.get(&number));
         let current = self.current.constant_defaults.get(&number);
-        initial.into_iter().chain(current).map(String::as_str).collect()
+        let observed = self.history.observed_defaults.get(&number).into_iter().flatten();
+        initial.into_iter().chain(current).chain(observed).map(String::as_str).collect()
     }
 
     /// Describes the replacement column `number`, unless no event uses it or `former_columns` accepts its placeholders.

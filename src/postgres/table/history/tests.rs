@@ -43,6 +43,7 @@ struct Model {
     next_xid: u64,
     always_written: Vec<i16>,
     fast_defaults: BTreeMap<i16, String>,
+    constant_defaults: BTreeMap<i16, String>,
     rewritten_file: Option<u32>,
     /// The name that the configuration has for each of [`FIELDS`].
     configured_names: [String; 4],
@@ -62,6 +63,7 @@ impl Model {
             next_xid: 100,
             always_written: Vec::new(),
             fast_defaults: BTreeMap::new(),
+            constant_defaults: BTreeMap::new(),
             rewritten_file: None,
             configured_names: FIELDS.map(str::to_owned),
             former_columns: "former_columns: {}".to_owned(),
@@ -221,6 +223,7 @@ impl Model {
             next_xid: self.next_xid,
             always_written: self.always_written.clone(),
             fast_defaults: self.fast_defaults.clone(),
+            constant_defaults: self.constant_defaults.clone(),
             rewritten_files: self.rewritten_file.into_iter().collect(),
             altered_by_xid: self.columns.keys().map(|number| (*number, MIGRATION_XID)).collect(),
             ..CurrentColumns::default()
@@ -478,6 +481,20 @@ fn expand_and_contract_holds_only_unfilled_rows_of_unknown_age() {
     model.update_configuration();
     assert!(model.sends_recent_row(&[("job_id", "a")]));
     assert!(!model.sends_recent_row(&[]));
+}
+
+#[test]
+fn a_default_that_was_set_and_dropped_again_is_no_key() {
+    let mut model = Model::new();
+    model.add("job_id", "order_id");
+    let new_column = *model.columns.keys().next_back().unwrap();
+    model.constant_defaults.insert(new_column, "unset".to_owned());
+    model.observe();
+    model.constant_defaults.clear();
+    model.drop_column("order_id");
+    model.update_configuration();
+    assert!(model.sends_recent_row(&[("job_id", "a")]));
+    assert!(!model.sends_recent_row(&[("job_id", "unset")]));
 }
 
 #[test]
