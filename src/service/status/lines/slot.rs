@@ -81,9 +81,11 @@ fn backlog_without_slot(status: &StatusSnapshot) -> Option<StatusLine> {
 
     // Only a polling relay counts its unprocessed rows.
     if let Some(unprocessed) = monitor.unsent_events {
-        let oldest = show_or_unknown(monitor.lag.lag_seconds, show_seconds);
-        let text =
-            format!("{} unpublished, the oldest written {oldest} ago", counted(unprocessed, "row"));
+        let rows = counted(unprocessed, "row");
+        let text = match monitor.lag.lag_seconds.map(show_seconds) {
+            Some(age) => format!("{rows} unpublished, the oldest written {age} ago"),
+            None => format!("{rows} unpublished"),
+        };
         let text = match unprocessed {
             0 if monitor.gaps.is_empty() => "no unpublished rows".to_owned(),
             0 => "no backlog apart from the gaps".to_owned(),
