@@ -63,6 +63,13 @@ struct RecordedColumn {
     is_unsure: bool,
 }
 
+impl RecordedColumn {
+    /// Whether the rows that are older than the column got NULL in it.
+    fn began_as_null(&self) -> bool {
+        self.initial_default.is_none() && !self.is_unsure
+    }
+}
+
 impl ScheduleHistory {
     /// Returns the history after an observation.
     fn observe(&self, current: &Observation) -> Self {
@@ -186,7 +193,8 @@ impl ScheduleTable {
             current.columns.iter().map(|it| format!("{} {}", it.number, it.name)).collect();
         let mut next = self.history.observe(&current);
         if self.history.identity.is_empty() {
-            next.losses.extend(Box::pin(self.unrecorded_losses(session, &current)).await?);
+            let losses = Box::pin(self.unrecorded_losses(session, source, &current, &next)).await?;
+            next.losses.extend(losses);
         }
         if next == self.history {
             return Ok(None);
@@ -206,12 +214,29 @@ impl ScheduleTable {
     /// Returns the names whose columns were dropped before the first observation, each with the estimated time of the drop.
     /// A name is omitted if all pending rows are newer than that migration.
     async fn unrecorded_losses(
-        &self,
+        &mut self,
         session: &SqlSession,
+        source: &PostgresConfig,
         current: &Observation,
+        history: &ScheduleHistory,
     ) -> Result<BTreeMap<String, i64>, Failure> {
         let mut losses = BTreeMap::new();
         for name in current.names_lost_since_creation() {
+            if self.described_outbox().is_none() {
+                self.describe_outbox(session, source).await?;
+            }
+            // The estimate takes an updated row for a new one, so it is not used where a lost value would reorder events.
+            let column = history.columns.get(name).cloned().unwrap_or_default();
+            let would_reorder = self.described_outbox().is_some_and(|outbox| {
+                let is_key =
+                    outbox.shape.column_index(name).is_some_and(|it| outbox.is_key_column(it));
+                is_key || (column.began_as_null() && outbox.rejects_null(name))
+            });
+            if would_reorder {
+                losses.insert(name.to_owned(), current.now_micros);
+                continue;
+            }
+
             let number =
                 current.column(name).map_or_else(|| "NULL".to_owned(), |it| it.number.to_string());
             let sql = self.sql(&LOSS_TIME.replace("$column_number$", &number));
@@ -252,5 +277,14 @@ impl ScheduleTable {
         let names = self.recorded_names(name);
         names.iter().any(|it| losses.contains_key(*it))
             && names.iter().filter_map(|it| columns.get(*it)).any(|column| column.is_unsure)
+    }
+
+    /// Whether a row that has lost its value of the outbox's column `name` has NULL there, and not a default.
+    pub(super) fn is_null_if_lost(&self, name: &str) -> bool {
+        let names = self.recorded_names(name);
+        names
+            .iter()
+            .filter_map(|it| self.history.columns.get(*it))
+            .all(RecordedColumn::began_as_null)
     }
 }

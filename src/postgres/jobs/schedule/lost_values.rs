@@ -60,6 +60,19 @@ impl ScheduleTable {
             return Ok(None);
         }
 
+        // Accepting NULL is no fix for these columns, because the outbox would reject the rows.
+        let mut required: Vec<&str> = affected.iter().map(|column| column.name.as_str()).collect();
+        required.retain(|name| outbox.rejects_null(name) && self.is_null_if_lost(name));
+        if !required.is_empty() {
+            required.sort_unstable();
+            let names = format!("`{}`", required.join("` and `"));
+            let problem = format!(
+                "due rows have no value for {names}, which a migration has dropped or replaced, and which the outbox requires"
+            );
+            let fix = format!("fill in {names} in the older rows, after adding any missing column");
+            return Ok(Some(self.obstacle_failure(&problem).fix(fix)));
+        }
+
         let mut columns = outbox.replacement_columns();
         columns.retain(|column| {
             affected.iter().any(|it| it.name == column.name) && !self.is_unsure(column.name)

@@ -30,19 +30,27 @@ impl Table {
             let Some(&replaced_at_micros) = history.replaced_at_micros.get(&column.number) else {
                 continue;
             };
-            let is_aggregate_id = matches!(self.shape.role(Role::AggregateId), RoleSource::Column(it) if *it == index);
-            let is_in_order_by = self
-                .config
-                .order_by
-                .iter()
-                .any(|name| self.shape.column_index(name) == Some(index));
             replaced.push(ReplacementColumn {
                 name,
                 replaced_at_micros,
-                is_key: is_aggregate_id || is_in_order_by,
+                is_key: self.is_key_column(index),
             });
         }
         replaced
+    }
+
+    /// Whether the column at `index` is the aggregate ID, or `order_by` names it.
+    pub fn is_key_column(&self, index: usize) -> bool {
+        let is_aggregate_id =
+            matches!(self.shape.role(Role::AggregateId), RoleSource::Column(it) if *it == index);
+        let is_in_order_by =
+            self.config.order_by.iter().any(|name| self.shape.column_index(name) == Some(index));
+        is_aggregate_id || is_in_order_by
+    }
+
+    /// Whether the table has the column `name`, and it is `NOT NULL`.
+    pub fn rejects_null(&self, name: &str) -> bool {
+        self.column(name).is_some_and(|column| !column.is_nullable)
     }
 
     /// Returns the instruction to set `former_columns` so that the relay sends the columns `names` as they are.

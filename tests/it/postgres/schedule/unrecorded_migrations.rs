@@ -9,6 +9,7 @@ use crate::support::{Relay, Server};
 on_postgres!(
     lost_values_are_found_without_a_current_record,
     harmless_migrations_need_no_record,
+    an_update_hides_no_loss_that_would_reorder_events,
     only_rows_from_before_an_unrecorded_migration_wait
 );
 
@@ -45,6 +46,38 @@ async fn lost_values_are_found_without_a_current_record(server: Server) {
 
         let report = check(&fixture.settings.clone().with_free_http_port()).await;
         assert!(format!("{report:?}").contains("fill in `aggregate_id`"), "{steps:?}: {report:?}");
+    }
+}
+
+async fn an_update_hides_no_loss_that_would_reorder_events(server: Server) {
+    // The outbox rejects NULL as the event type, so the fix must not offer to accept it.
+    for (column, default, can_accept) in
+        [("aggregate_id", "'x'", true), ("event_type", "NULL", false)]
+    {
+        let fixture = Fixture::initialized(server).await;
+        fixture.add_events("old", "1 day").await;
+        fixture.run_sql(FORGET).await;
+        fixture
+            .run_sql(&format!(
+                "ALTER TABLE {SCHEDULE_TABLE} DROP {column}, ADD {column} text DEFAULT {default}"
+            ))
+            .await;
+        fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now()")).await;
+        fixture.init().unwrap();
+
+        let report = format!("{:?}", check(&fixture.settings.clone().with_free_http_port()).await);
+        assert!(report.contains(&format!("fill in `{column}`")), "{report}");
+        assert_eq!(
+            report.contains(&format!("former_columns: {{{column}: null}}")),
+            can_accept,
+            "{report}"
+        );
+
+        fixture
+            .run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET aggregate_id = 'k', event_type = 'old'"))
+            .await;
+        let mut relay = Relay::start(&fixture.settings);
+        assert_eq!(wait_for_event_types(&mut relay, 1).await, ["old"]);
     }
 }
 
