@@ -53,14 +53,15 @@ async fn a_missing_exchange_holds_back_only_its_own_events(version: RabbitVersio
     let mut driver = setup::start(rabbit.relay_url()).await;
     driver.push((0..2000).map(|number| event_to(exchange_for(number), number)));
     driver.run_until("the others flow", |driver| driver.acked.len() >= 1800).await;
+    // The sink tests the missing exchange on a separate channel, so that result can arrive after all those acknowledgements.
+    driver.run_until("a 404", |driver| driver.returned_count("404") > 0).await;
     // The channel normally closes once, but a few more times if the broker is slow to report which exchange is missing. The limit of 10
     // allows for that, and is far below one close for each of the 200 events.
     let resets = driver.resets;
     assert!(resets < 10, "200 events have closed the channel {resets} times");
-    assert!(
-        driver.returned_count("404") > 0
-            && driver.returned.iter().all(|returned| returned.id % 10 == 3)
-    );
+    for returned in &driver.returned {
+        assert_eq!(returned.id % 10, 3, "{}", returned.failure);
+    }
     assert_eq!(driver.returned[0].failure.class(), FailureClass::Fixable);
 
     driver.push((2000..4000).map(|number| event_to(EXCHANGE, number)));
