@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::observation::Observation;
 use super::table::ScheduleTable;
 use crate::config::PostgresConfig;
-use crate::postgres::client::{Limits, QuerySetting, SqlSession};
+use crate::postgres::client::{HasSqlState as _, Limits, QuerySetting, SqlSession, SqlState};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
@@ -25,10 +25,10 @@ const OBSERVE: &str = include_str!("observe.sql");
 /// Estimates the time of an unrecorded migration, as a [`LossTime`]. It selects no row if all pending rows are newer than the migration.
 const LOSS_TIME: &str = include_str!("loss_time.sql");
 
-/// The limits for [`LOSS_TIME`], which scans the whole table.
+/// The limits for [`LOSS_TIME`], which scans the whole table. The timeout is short because due events and `status` wait for it.
 const LOSS_TIME_LIMITS: Limits = Limits::INHERITED
     .with(QuerySetting::NoRowSecurity)
-    .with_statement(Duration::from_secs(45))
+    .with_statement(Duration::from_secs(10))
     .with_lock(Duration::from_millis(100));
 
 #[derive(Deserialize)]
@@ -48,7 +48,7 @@ pub(super) struct ScheduleHistory {
     /// The existing columns, under their current and former names.
     columns: BTreeMap<String, RecordedColumn>,
     /// The server's time when the relay noticed that each name had lost its column, in microseconds since 1970.
-    /// A loss from before the first observation has the time that [`LOSS_TIME`] estimates.
+    /// A loss from before the first observation has the time that [`LOSS_TIME`] estimates, if there is an estimate.
     losses: BTreeMap<String, i64>,
 }
 
@@ -237,16 +237,30 @@ impl ScheduleTable {
                 continue;
             }
 
-            let number =
-                current.column(name).map_or_else(|| "NULL".to_owned(), |it| it.number.to_string());
-            let sql = self.sql(&LOSS_TIME.replace("$column_number$", &number));
-            let times: Vec<LossTime> =
-                session.fetch(&self.error_context(), LOSS_TIME_LIMITS, &sql).await?;
-            if let Some(time) = times.first() {
-                losses.insert(name.to_owned(), time.micros);
+            if let Some(micros) = self.estimate_loss_time(session, current, name).await? {
+                losses.insert(name.to_owned(), micros);
             }
         }
         Ok(losses)
+    }
+
+    /// Estimates when the column `name` was dropped, in microseconds since 1970. Returns `None` if all pending rows are newer.
+    async fn estimate_loss_time(
+        &self,
+        session: &SqlSession,
+        current: &Observation,
+        name: &str,
+    ) -> Result<Option<i64>, Failure> {
+        let number =
+            current.column(name).map_or_else(|| "NULL".to_owned(), |it| it.number.to_string());
+        let sql = self.sql(&LOSS_TIME.replace("$column_number$", &number));
+        match session.fetch::<LossTime>(&self.error_context(), LOSS_TIME_LIMITS, &sql).await {
+            Ok(times) => Ok(times.first().map(|time| time.micros)),
+            // A retry could time out forever, and no row moves meanwhile. The current time is a safe answer, because every
+            // pending row then counts as older than the migration.
+            Err(failure) if failure.is(SqlState::QUERY_CANCELED) => Ok(Some(current.now_micros)),
+            Err(failure) => Err(failure),
+        }
     }
 
     async fn read_columns(&self, session: &SqlSession) -> Result<Option<Observation>, Failure> {

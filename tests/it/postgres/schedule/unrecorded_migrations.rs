@@ -10,7 +10,8 @@ on_postgres!(
     lost_values_are_found_without_a_current_record,
     harmless_migrations_need_no_record,
     an_update_hides_no_loss_that_would_reorder_events,
-    only_rows_from_before_an_unrecorded_migration_wait
+    only_rows_from_before_an_unrecorded_migration_wait,
+    schedule_moves_although_dating_a_migration_times_out
 );
 
 const OUTBOX: &str = "CREATE TABLE outbox (
@@ -24,6 +25,12 @@ const RESTORE: &str = "ALTER TABLE pgoutbox.scheduled_outbox RENAME TO dumped;
     CREATE TABLE pgoutbox.scheduled_outbox (LIKE pgoutbox.dumped INCLUDING ALL);
     INSERT INTO pgoutbox.scheduled_outbox OVERRIDING SYSTEM VALUE SELECT * FROM pgoutbox.dumped;
     DROP TABLE pgoutbox.dumped";
+
+/// Simulates a table that is too large to scan in time, by replacing `age` with a function that sleeps in `loss_time.sql`.
+const SLOW_DOWN_SCAN: &str = "ALTER FUNCTION pg_catalog.age(xid) RENAME TO original_age;
+    CREATE FUNCTION pg_catalog.age(xid) RETURNS integer LANGUAGE sql AS $$
+        SELECT pg_sleep(3600) WHERE current_query() LIKE '%migration_age%';
+        SELECT original_age($1) $$";
 
 async fn lost_values_are_found_without_a_current_record(server: Server) {
     let drop = "ALTER TABLE pgoutbox.scheduled_outbox DROP aggregate_id";
@@ -133,6 +140,26 @@ async fn only_rows_from_before_an_unrecorded_migration_wait(server: Server) {
                 .await;
         }
     }
+}
+
+async fn schedule_moves_although_dating_a_migration_times_out(server: Server) {
+    let fixture = Fixture::initialized(server).await;
+    fixture.run_sql("ALTER TABLE outbox ALTER event_type DROP NOT NULL").await;
+    fixture.add_events("old", "1 day").await;
+    let migration = format!("ALTER TABLE {SCHEDULE_TABLE} DROP event_type, ADD event_type text");
+    fixture.run_sql(&migration).await;
+    fixture.add_events("new", "0").await;
+    fixture.run_sql(FORGET).await;
+    fixture.run_sql(SLOW_DOWN_SCAN).await;
+
+    let mut relay = Relay::start(&fixture.settings);
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["new"]);
+
+    // The row that has lost its event type still waits until someone fills it in.
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now()")).await;
+    relay.wait_for_log(&["scheduled events are delayed", "no value for `event_type`"]).await;
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET event_type = 'old'")).await;
+    assert_eq!(wait_for_event_types(&mut relay, 2).await, ["new", "old"]);
 }
 
 async fn fixture_with_due_row(server: Server) -> Fixture {
