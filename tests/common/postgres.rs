@@ -4,9 +4,12 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ring::{digest, hmac, pbkdf2};
 use tempfile::TempDir;
 
 use super::Result;
@@ -23,6 +26,27 @@ pub(crate) const PASSWORD: &str = "postgres";
 /// which 19rc1 refuses to restore. Clearing all column options is safe, because the tests set none.
 pub(crate) const CLEAR_COLUMN_OPTIONS: &str =
     "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL";
+
+/// Returns the SCRAM verifier of `password` (RFC 5803), which PostgreSQL accepts in place of a role's new password.
+///
+/// It makes a client hash the password once per login instead of 4,096 times, which matters because the tests log in so often.
+/// The setting `scram_iterations` has the same effect, but PostgreSQL 15 lacks it.
+pub(crate) fn cheap_scram_verifier(password: &str) -> String {
+    let iterations = NonZeroU32::MIN;
+    let salt = b"a salt for tests";
+    let mut salted = [0; digest::SHA256_OUTPUT_LEN];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, password.as_bytes(), &mut salted);
+
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
+    let stored_key = digest::digest(&digest::SHA256, hmac::sign(&key, b"Client Key").as_ref());
+    let server_key = hmac::sign(&key, b"Server Key");
+    format!(
+        "SCRAM-SHA-256${iterations}:{}${}:{}",
+        BASE64_STANDARD.encode(salt),
+        BASE64_STANDARD.encode(stored_key),
+        BASE64_STANDARD.encode(server_key),
+    )
+}
 
 /// A temporary directory whose subdirectory `data` is the data directory of a cluster.
 #[derive(Debug)]

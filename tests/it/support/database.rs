@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::cluster::Sql;
 use super::{Cluster, Server, wait_until, wait_while_progressing};
+use crate::common::postgres::cheap_scram_verifier;
 
 /// The password of every test's role.
 const PASSWORD: &str = "relay";
@@ -76,7 +77,8 @@ impl Database {
         let suffix = Uuid::new_v4().simple().to_string();
         let name = format!("it_{name_hint}_{}", &suffix[..8]);
         let admin = cluster.connect("postgres").await;
-        admin.run(&format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{PASSWORD}'")).await;
+        let verifier = cheap_scram_verifier(PASSWORD);
+        admin.run(&format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{verifier}'")).await;
 
         // `file_copy` keeps the copy out of the WAL, which every walsender of the server would have to read.
         let create =
