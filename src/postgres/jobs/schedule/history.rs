@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::observation::Observation;
 use super::table::ScheduleTable;
@@ -25,11 +26,29 @@ const OBSERVE: &str = include_str!("observe.sql");
 /// Estimates the time of an unrecorded migration, as a [`LossTime`]. It selects no row if all pending rows are newer than the migration.
 const LOSS_TIME: &str = include_str!("loss_time.sql");
 
-/// The limits for [`LOSS_TIME`], which scans the whole table. The timeout is short because due events and `status` wait for it.
-const LOSS_TIME_LIMITS: Limits = Limits::INHERITED
-    .with(QuerySetting::NoRowSecurity)
-    .with_statement(Duration::from_secs(10))
-    .with_lock(Duration::from_millis(100));
+/// Why a schedule table is observed. This decides how long [`LOSS_TIME`] may scan the table, and what a timeout means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ObservationPurpose {
+    /// `init` or the mover records the history. No row moves without it, and every retry could time out too. After a timeout,
+    /// all pending rows therefore count as older than the migration, so that none is sent with a lost value.
+    Record,
+    /// The monitor, `check` or `wait` reports on the table, and has only a few seconds. After a timeout, the loss is left out,
+    /// because the mover's longer scan may still find that it affects no row.
+    Report,
+}
+
+impl ObservationPurpose {
+    fn scan_limits(self) -> Limits {
+        let timeout = match self {
+            Self::Record => Duration::from_secs(45),
+            Self::Report => Duration::from_secs(1),
+        };
+        Limits::INHERITED
+            .with(QuerySetting::NoRowSecurity)
+            .with_statement(timeout)
+            .with_lock(Duration::from_millis(100))
+    }
+}
 
 #[derive(Deserialize)]
 struct LossTime {
@@ -48,7 +67,7 @@ pub(super) struct ScheduleHistory {
     /// The existing columns, under their current and former names.
     columns: BTreeMap<String, RecordedColumn>,
     /// The server's time when the relay noticed that each name had lost its column, in microseconds since 1970.
-    /// A loss from before the first observation has the time that [`LOSS_TIME`] estimates, if there is an estimate.
+    /// A loss from before the first observation has the time that [`LOSS_TIME`] estimates, or else the time of that observation.
     losses: BTreeMap<String, i64>,
 }
 
@@ -160,7 +179,8 @@ impl ScheduleTable {
         session: &SqlSession,
         source: &PostgresConfig,
     ) -> Result<(), Failure> {
-        let Some(write) = self.observe_columns(session, source).await? else { return Ok(()) };
+        let write = self.observe_columns(session, source, ObservationPurpose::Record).await?;
+        let Some(write) = write else { return Ok(()) };
         session.batch(&format!("recording the columns of `{}`", self.name), &write).await
     }
 
@@ -169,6 +189,7 @@ impl ScheduleTable {
         &mut self,
         session: &SqlSession,
         source: &PostgresConfig,
+        purpose: ObservationPurpose,
     ) -> Result<Option<String>, Failure> {
         if self.history_row.is_none()
             && let Some(slot) = source.slot.as_ref().or(source.observed_slot.as_ref())
@@ -193,7 +214,8 @@ impl ScheduleTable {
             current.columns.iter().map(|it| format!("{} {}", it.number, it.name)).collect();
         let mut next = self.history.observe(&current);
         if self.history.identity.is_empty() {
-            let losses = Box::pin(self.unrecorded_losses(session, source, &current, &next)).await?;
+            let losses =
+                Box::pin(self.unrecorded_losses(session, source, &current, &next, purpose)).await?;
             next.losses.extend(losses);
         }
         if next == self.history {
@@ -212,15 +234,17 @@ impl ScheduleTable {
     }
 
     /// Returns the names whose columns were dropped before the first observation, each with the estimated time of the drop.
-    /// A name is omitted if all pending rows are newer than that migration.
+    /// A name is omitted if all pending rows are newer than that migration. `purpose` decides what happens if the estimate times out.
     async fn unrecorded_losses(
         &mut self,
         session: &SqlSession,
         source: &PostgresConfig,
         current: &Observation,
         history: &ScheduleHistory,
+        purpose: ObservationPurpose,
     ) -> Result<BTreeMap<String, i64>, Failure> {
         let mut losses = BTreeMap::new();
+        let mut has_timed_out = false;
         for name in current.names_lost_since_creation() {
             if self.described_outbox().is_none() {
                 self.describe_outbox(session, source).await?;
@@ -237,8 +261,24 @@ impl ScheduleTable {
                 continue;
             }
 
-            if let Some(micros) = self.estimate_loss_time(session, current, name).await? {
-                losses.insert(name.to_owned(), micros);
+            // After one timeout, the scans for the other columns would only time out too.
+            if !has_timed_out {
+                match self.estimate_loss_time(session, current, name, purpose).await {
+                    Ok(Some(micros)) => {
+                        losses.insert(name.to_owned(), micros);
+                    }
+                    Ok(None) => {}
+                    Err(failure) if failure.is(SqlState::QUERY_CANCELED) => has_timed_out = true,
+                    Err(failure) => return Err(failure),
+                }
+            }
+            if has_timed_out && purpose == ObservationPurpose::Record {
+                warn!(
+                    table = %self.name,
+                    column = name,
+                    "timed out estimating when a column was dropped, so all pending scheduled rows count as older than that migration"
+                );
+                losses.insert(name.to_owned(), current.now_micros);
             }
         }
         Ok(losses)
@@ -250,17 +290,14 @@ impl ScheduleTable {
         session: &SqlSession,
         current: &Observation,
         name: &str,
+        purpose: ObservationPurpose,
     ) -> Result<Option<i64>, Failure> {
         let number =
             current.column(name).map_or_else(|| "NULL".to_owned(), |it| it.number.to_string());
         let sql = self.sql(&LOSS_TIME.replace("$column_number$", &number));
-        match session.fetch::<LossTime>(&self.error_context(), LOSS_TIME_LIMITS, &sql).await {
-            Ok(times) => Ok(times.first().map(|time| time.micros)),
-            // A retry could time out forever, and no row moves meanwhile. The current time is a safe answer, because every
-            // pending row then counts as older than the migration.
-            Err(failure) if failure.is(SqlState::QUERY_CANCELED) => Ok(Some(current.now_micros)),
-            Err(failure) => Err(failure),
-        }
+        let times: Vec<LossTime> =
+            session.fetch(&self.error_context(), purpose.scan_limits(), &sql).await?;
+        Ok(times.first().map(|time| time.micros))
     }
 
     async fn read_columns(&self, session: &SqlSession) -> Result<Option<Observation>, Failure> {

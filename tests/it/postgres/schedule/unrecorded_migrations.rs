@@ -26,7 +26,8 @@ const RESTORE: &str = "ALTER TABLE pgoutbox.scheduled_outbox RENAME TO dumped;
     INSERT INTO pgoutbox.scheduled_outbox OVERRIDING SYSTEM VALUE SELECT * FROM pgoutbox.dumped;
     DROP TABLE pgoutbox.dumped";
 
-/// Simulates a table that is too large to scan in time, by replacing `age` with a function that sleeps in `loss_time.sql`.
+/// Simulates a table that is too large to scan in time, by replacing `age` with a function that sleeps if `loss_time.sql` calls it.
+/// Only that query contains the word `migration_age`.
 const SLOW_DOWN_SCAN: &str = "ALTER FUNCTION pg_catalog.age(xid) RENAME TO original_age;
     CREATE FUNCTION pg_catalog.age(xid) RETURNS integer LANGUAGE sql AS $$
         SELECT pg_sleep(3600) WHERE current_query() LIKE '%migration_age%';
@@ -148,11 +149,15 @@ async fn schedule_moves_although_dating_a_migration_times_out(server: Server) {
     fixture.add_events("old", "1 day").await;
     let migration = format!("ALTER TABLE {SCHEDULE_TABLE} DROP event_type, ADD event_type text");
     fixture.run_sql(&migration).await;
-    fixture.add_events("new", "0").await;
     fixture.run_sql(FORGET).await;
     fixture.run_sql(SLOW_DOWN_SCAN).await;
 
+    let report = format!("{:?}", check(&fixture.settings.clone().with_free_http_port()).await);
+    assert!(report.contains("has no overdue or failed events"), "{report}");
+
+    fixture.add_events("new", "0").await;
     let mut relay = Relay::start(&fixture.settings);
+    relay.wait_for_log(&["timed out estimating when a column was dropped"]).await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["new"]);
 
     // The row that has lost its event type still waits until someone fills it in.
