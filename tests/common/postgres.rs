@@ -67,7 +67,7 @@ impl PostgresFiles {
     /// Creates a cluster with a new system identifier. `options` are further arguments of `initdb`.
     pub(crate) fn initdb(bin_directory: PathBuf, options: &[&str]) -> Result<Self> {
         let this = Self::empty(bin_directory);
-        this.write("password", PASSWORD);
+        this.write("password", &cheap_scram_verifier(PASSWORD));
         let flags = "-D data -U postgres --pwfile=password -E UTF8 --no-locale --no-sync";
         try_run(this.tool("initdb").args(flags.split(' ')).args(options))?;
         Ok(this)

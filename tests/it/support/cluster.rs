@@ -1,11 +1,15 @@
 //! Connects tests to a PostgreSQL server as its administrator, and runs SQL there. Methods panic on an error, unless their
 //! name starts with `try_`.
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use pgoutbox::lsn::Lsn;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+
+use crate::common::postgres::cheap_scram_verifier;
 
 /// The address of a PostgreSQL server, and the credentials of its administrator.
 #[derive(Clone, Debug)]
@@ -49,6 +53,17 @@ impl Cluster {
     pub(crate) fn url_for_role(&self, role: &str, password: &str, database: &str) -> String {
         let Self { host, port, .. } = self;
         format!("postgres://{role}:{password}@{host}:{port}/{database}")
+    }
+
+    /// Stores the administrator's unchanged password as a [`cheap_scram_verifier`], once per shared server.
+    pub(super) async fn make_admin_logins_cheap(&self) {
+        static CHANGED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+        let is_first_call = CHANGED_PORTS.lock().unwrap().insert(self.port);
+        if is_first_call {
+            let verifier = cheap_scram_verifier(&self.password);
+            let admin = self.connect("postgres").await;
+            admin.run(&format!("ALTER ROLE CURRENT_USER PASSWORD '{verifier}'")).await;
+        }
     }
 
     /// Connects as the administrator.

@@ -55,9 +55,10 @@ impl Database {
 
     /// Creates a database on a shared server, with further `options` for `CREATE DATABASE`.
     pub(crate) async fn create_with(server: Server, name_hint: &str, options: &str) -> Self {
+        let cluster = server.cluster();
+        cluster.make_admin_logins_cheap().await;
         let is_on_shared_server = true;
-        Self::create_database_and_role(server.cluster(), name_hint, is_on_shared_server, options)
-            .await
+        Self::create_database_and_role(cluster, name_hint, is_on_shared_server, options).await
     }
 
     /// Creates a database on a private server.
