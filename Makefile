@@ -1,7 +1,7 @@
 # What a newcomer types. The work is done by cargo and by the scripts in dev/; `make` alone lists the targets.
 
 .DEFAULT_GOAL := help
-.PHONY: help example test-frameworks check-examples check-web-ui check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup writable-prefix
+.PHONY: help example test-frameworks check-examples check-web-ui check-release site demo demo-cassandra test test-slow test-upgrade test-cluster test-collector simulate chaos check bench bench-outage compare parity fuzz helm pictures test-soak soak dist test-dist install uninstall services-down test-hosts test-arm64 check-setup check-shards writable-prefix
 
 # What the tests need of the crate beyond a release: places where a test may break the relay on purpose.
 FEATURES := --features sabotage
@@ -30,9 +30,9 @@ test: ## Run the unit tests, the simulation, and the main features on real serve
 	@dev/check-host
 	@dev/test fast $(FILTER)
 
-test-slow: ## Run the remaining tests: faults, Cassandra, the browser and older servers (FILTER=)
+test-slow: ## Run the remaining tests: faults, Cassandra, the browser and older servers (FILTER=, SHARD=2/6)
 	@dev/check-host slow
-	@dev/test slow $(FILTER)
+	@dev/test $(if $(SHARD),--shard '$(SHARD)') slow $(FILTER)
 
 test-upgrade: ## Build each earlier release from git history and upgrade from it under load
 	dev/test-upgrade
@@ -58,13 +58,17 @@ simulate: ## Simulate the core and the tracker under faults (SIMULATION_HISTORIE
 chaos: ## Run random faults and operations against real servers (CHAOS_SEED=, CHAOS_FAULTS=)
 	@dev/chaos
 
-check: ## Run shellcheck, rustfmt and clippy
+check: ## Run shellcheck, rustfmt, clippy and rustdoc
 	@dev/services install build shellcheck
 	dev/check-scripts
 	cargo fmt --check
 	dev/cargo clippy --locked --all-targets $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --test chaos --test cluster $(FEATURES) -- -D warnings
 	dev/cargo clippy --locked --no-default-features -- -D warnings
+	RUSTDOCFLAGS='-D warnings' dev/cargo doc --locked --no-deps --document-private-items $(FEATURES)
+
+check-shards: ## Check that every slow test is in exactly one shard
+	@dev/check-shards
 
 check-setup: ## Test the scripts that prepare a host
 	@dev/test-setup

@@ -2,7 +2,7 @@
 //!
 //! The relay enqueues events in order ([`SinkClient::enqueue`]), and the sink reports through a [`Mailbox`], in batches
 //! and in any order. `enqueue` never blocks: it declines an event if there is no room. A sink never resends an event
-//! after it has reported it. The relay decides what to send, and when, in [`crate::relay::core::order`].
+//! after it has reported it. The relay decides what to send, and when, in `relay::core::order`.
 //!
 //! ```text
 //!  relay ── enqueue ──▶ sink ──▶ broker client ──▶ broker

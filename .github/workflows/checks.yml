@@ -12,6 +12,11 @@ permissions:
 
 jobs:
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        # Together, these are all parts of `.ci/run full`.
+        parts: [fast, 1/6, 2/6, 3/6, 4/6, 5/6, 6/6, example chaos]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
@@ -34,17 +39,19 @@ jobs:
             /var/tmp/pgoutbox-ci
             /usr/local/cargo/registry
           # The workflow pins Rust, and the scripts pin the servers. An older cache is never used, so it cannot grow.
-          key: ci-${{ hashFiles('Cargo.*', '.cargo/*', '.github/workflows/checks.yml', 'dev/cargo', 'dev/tool', 'dev/lib/*') }}
-      - run: CI_CACHE=/var/tmp/pgoutbox-ci bash .ci/run
+          # Only `fast` builds the linters' dependencies, so the other jobs must not save their cache under its key.
+          key: ci-${{ matrix.parts == 'fast' && 'fast' || 'slow' }}-${{ hashFiles('Cargo.*', '.cargo/*', '.github/workflows/checks.yml', 'dev/cargo', 'dev/tool', 'dev/lib/*') }}
+      - run: CI_CACHE=/var/tmp/pgoutbox-ci bash .ci/run full ${{ matrix.parts }}
       - uses: actions/upload-artifact@v4
         if: always()
         with:
-          name: test-times
+          name: test-times-${{ strategy.job-index }}
           path: target/test-times-*.txt
+          if-no-files-found: ignore
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: test-logs
+          name: test-logs-${{ strategy.job-index }}
           path: target/test-logs
 
   readme:

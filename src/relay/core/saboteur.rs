@@ -1,5 +1,5 @@
 //! Reorders, alters or invents events on their way to a sink, if a test has enabled that
-//! [sabotage](crate::primitives::sabotage). Otherwise the core's events pass through unchanged.
+//! [sabotage]. Otherwise the core's events pass through unchanged.
 
 use bytes::Bytes;
 
