@@ -9,14 +9,18 @@
 //! |---|---|
 //! | `release` | Describes each release and its features |
 //! | `unfinished_work` | Makes a release leave an incomplete key and a parked dead letter, and checks that the upgrade finishes both |
+//! | `renamed_key` | Makes a release store a column history with a rename, and checks that the upgrade keeps it |
 //! | `deployment` | Provides the environment in which a released binary and the current one run in turn |
+//! | `stored_pause` | Makes a release leave a pause, and checks that the current binary obeys it |
 //! | `fixture` | Saves the schema and state of a stopped release as SQL, and loads them into another server |
 //! | `scenario` | Writes numbered events for the live tests, and checks for missing, reordered and duplicate deliveries |
 //! | `record` | Runs each released binary to produce the files in `tests/upgrade` |
 
 mod release;
 mod unfinished_work;
+mod renamed_key;
 mod deployment;
+mod stored_pause;
 mod fixture;
 mod scenario;
 mod live;

@@ -14,6 +14,7 @@ use tokio::task::block_in_place;
 use tokio_postgres::error::SqlState;
 
 use super::release::{Mode, Release};
+use super::renamed_key;
 use super::unfinished_work::{self, UnfinishedWork};
 use crate::checker::{Event, History, Report, Workload, judge_topics, read_all_committed};
 use crate::support::{
@@ -38,6 +39,8 @@ pub(super) struct Deployment {
     pub(super) current_settings: Settings,
     /// This is set if the release also leaves an incomplete key and a parked dead letter for the current binary.
     pub(super) unfinished_work: Option<UnfinishedWork>,
+    /// Whether the configuration has an old name for the key column, which only the column history explains.
+    pub(super) has_renamed_key: bool,
 }
 
 impl Deployment {
@@ -56,7 +59,15 @@ impl Deployment {
         if mode == Mode::Polling {
             current = current.with("source.postgres.mode", "table");
         }
-        Self { release, mode, database, topics, current_settings: current, unfinished_work: None }
+        Self {
+            release,
+            mode,
+            database,
+            topics,
+            current_settings: current,
+            unfinished_work: None,
+            has_renamed_key: false,
+        }
     }
 
     /// Adds the events and routes of `work`, which make the release leave an incomplete key and a parked dead letter behind. This does
@@ -65,6 +76,16 @@ impl Deployment {
         if self.release.has_incomplete_keys() {
             self.current_settings = work.add_sink_and_routes(self.current_settings);
             self.unfinished_work = Some(work);
+        }
+        self
+    }
+
+    /// Configures the key column under an old name, which [`Self::install_release`] changes while the release runs. This does nothing
+    /// for a release that has no column history.
+    pub(super) fn with_renamed_key(mut self) -> Self {
+        if self.release.has_column_history() {
+            self.current_settings = renamed_key::configure_old_name(self.current_settings);
+            self.has_renamed_key = true;
         }
         self
     }
@@ -87,14 +108,21 @@ impl Deployment {
     /// Sets the database up with the released binary, and returns its running relay once that has processed the seed.
     pub(super) async fn install_release(&self) -> Relay {
         let settings = self.released_settings();
+        // The table is always created with the default column names.
         run_successfully(
-            &settings,
+            &renamed_key::configure_default_names(settings.clone()),
             "init",
             &["--url", &self.database.admin_url(), "--create-table"],
         );
         // The relay accepts either name for the event type column, but the seed and the workloads insert into `type`.
         self.database.sql().run("ALTER TABLE outbox RENAME event_type TO type").await;
+        if self.has_renamed_key {
+            self.database.sql().run(renamed_key::USE_OLD_NAME_SQL).await;
+        }
         let relay = Relay::streaming(&settings).await;
+        if self.has_renamed_key {
+            self.database.sql().run(renamed_key::USE_NEW_NAME_SQL).await;
+        }
         self.database.sql().run(&self.seed_sql()).await;
 
         let mut delivered = SEEDED_SHIPMENTS + SEEDED_ORDERS;
@@ -108,6 +136,9 @@ impl Deployment {
         }
         // Wait until that many records are in Kafka.
         Reader::new(&self.topics).read_count(delivered);
+        if self.has_renamed_key {
+            self.wait_until_true(&renamed_key::is_rename_stored_query()).await;
+        }
         if self.unfinished_work.is_some() {
             UnfinishedWork::make_key_incomplete(&settings);
         }

@@ -6,6 +6,7 @@
 use super::deployment::Deployment;
 use super::fixture;
 use super::release::{Mode, Release};
+use super::stored_pause::StoredPause;
 use super::unfinished_work::UnfinishedWork;
 use crate::support::Server;
 
@@ -18,12 +19,15 @@ async fn fixtures_are_recorded() {
 async fn record(mode: Mode) {
     for release in Release::all_supporting(mode) {
         // Record on the oldest PostgreSQL version, because every supported version can load its dump.
-        let deployment = Deployment::new(Server::Oldest, release, mode).await;
+        let deployment = Deployment::new(Server::Oldest, release, mode).await.with_renamed_key();
         // Route a few events to a webhook that fails, so that the state also has an incomplete key and a parked dead letter.
         let deployment =
             deployment.with_unfinished_work(UnfinishedWork::with_failing_webhook().await);
         // This runs the release's `init`, starts its relay, and lets the relay handle a fixed set of events.
         let relay = deployment.install_release().await;
+        if release.has_pauses() {
+            StoredPause::create(&deployment);
+        }
         // The resend's rate limit is low, so that the resend is still unfinished when the relay stops.
         let resends_per_second = "25";
         deployment.stop_release_during_resend(relay, resends_per_second).await;

@@ -10,6 +10,7 @@
 //! | `536c7c07` | Receipts |
 //! | `c7366a4d` | Scheduled events |
 //! | `3f6b1437` | Incomplete keys |
+//! | `d0cc09b1` | Pauses and the column history |
 //!
 //! Commit hashes have no order, so the methods express "later than release X" as "has the feature that X added, but is not X".
 
@@ -59,6 +60,15 @@ impl Release {
     /// Returns whether the release stores incomplete keys and parks dead letters.
     pub(super) fn has_incomplete_keys(self) -> bool {
         self.has_schedule() && self != Self::FIRST_WITH_SCHEDULE
+    }
+
+    pub(super) fn has_pauses(self) -> bool {
+        self.has_incomplete_keys() && self != Self::LAST_WITHOUT_PAUSE
+    }
+
+    /// Returns whether the release follows renamed columns, which came in the same release as pauses.
+    pub(super) fn has_column_history(self) -> bool {
+        self.has_pauses()
     }
 
     pub(super) fn supports_state_format(self, format: u32) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! In a recorded state, the release has delivered the orders and shipments of a fixed set of events, the *seed*. A release that
 //! supports parking and resends has also parked the seed's payments, and was stopped in the middle of resending the shipments.
+//! A release that supports them has also left a [`StoredPause`] and a [`StoredHistory`].
 //!
 //! A `Deployment` has the test's database, topics and settings. `fixture::load` restores the recorded state into it, and
 //! `migrate` runs the current binary's `init`. Its `workload(n)` writes `n` transactions, and returns the *history* of their
@@ -17,6 +18,8 @@ use super::deployment::{
 };
 use super::fixture;
 use super::release::{Mode, Release};
+use super::renamed_key::StoredHistory;
+use super::stored_pause::StoredPause;
 use super::unfinished_work::UnfinishedWork;
 use crate::support::{Database, Relay, Server, wait_until};
 
@@ -100,22 +103,37 @@ async fn advance_slot(database: &Database) {
 
 /// Loads the recorded state of `release`, and checks that the current binary resumes before and after the migration.
 async fn assert_resumes_from_recorded_state(server: Server, release: Release, mode: Mode) {
-    let deployment = Deployment::new(server, release, mode).await;
+    let deployment = Deployment::new(server, release, mode).await.with_renamed_key();
     // The release may also have left events undelivered because a webhook failed. That webhook now accepts them.
     let mut deployment =
         deployment.with_unfinished_work(UnfinishedWork::with_accepting_webhook().await);
     // The recorded receipts date from yesterday, and must not expire during the test.
     deployment.current_settings =
         deployment.current_settings.with("source.postgres.receipt_retention", "7d");
+    if release.has_pauses() {
+        // `resume` waits until the relay's monitor has read the change.
+        deployment.current_settings = deployment.current_settings.with("monitor.interval", "1s");
+    }
     // These are the shipments that the release had already resent when it was stopped.
     let resent_before = fixture::load(&deployment).await;
+    let pause =
+        if release.has_pauses() { Some(StoredPause::read(&deployment).await) } else { None };
+    let column_history = if deployment.has_renamed_key {
+        Some(StoredHistory::read(&deployment.database).await)
+    } else {
+        None
+    };
     let write_events = async || Deployment::workload(5).run(&deployment.database).await;
 
     // First replace only the binary, without migrating the schema. Events that the release delivered are not in the history,
     // and must not arrive.
     let mut history = write_events().await;
-    let relay = deployment.start_current().await;
+    let mut relay = deployment.start_current().await;
     deployment.wait_for_orders(&history);
+    if let Some(pause) = &pause {
+        pause.assert_obeyed(&mut relay, deployment.unfinished_work.as_ref().unwrap()).await;
+        StoredPause::resume(&deployment);
+    }
     deployment.drain_parked_and_resend().await;
     if release.parks_and_resends() {
         history.merge(deployment.seed_history().await.of_type("payment"));
@@ -145,6 +163,9 @@ async fn assert_resumes_from_recorded_state(server: Server, release: Release, mo
     let relay = deployment.start_current().await;
     deployment.assert_delivered(&history);
     assert_eq!(stop_and_collect_init_warnings(relay).await, Vec::<String>::new());
+    if let Some(column_history) = &column_history {
+        column_history.assert_kept(&deployment.database).await;
+    }
     if release.has_receipts() {
         // The seed's UUIDs count up from 1, with the shipments first, so this is the first order. Only the release has delivered it,
         // so `pgoutbox trace` must understand the release's receipt.

@@ -18,6 +18,9 @@ pub(super) const SEED_SQL: &str = "
            'r-1', 'leftover', jsonb_build_object('n', n), now() - interval '2 days'
     FROM generate_series(114, 116) AS n";
 
+/// The name of the webhook's sink.
+pub(super) const WEBHOOK_SINK: &str = "hooks";
+
 const NEWEST_REFUND_PAYLOAD: &str = r#"{"n": 115}"#;
 
 /// The webhook that receives the refunds, the complaint and its dead letter.
@@ -55,12 +58,13 @@ impl UnfinishedWork {
     pub(super) fn add_sink_and_routes(&self, settings: Settings) -> Settings {
         let file: serde_json::Value = serde_json::from_str(&settings.text()).unwrap();
         let routes = json!([
-            {"match": {"aggregate_type": "refund"}, "sink": "hooks", "path": "/refunds"},
-            {"match": {"aggregate_type": "complaint"}, "sink": "hooks", "path": "/complaints",
+            {"match": {"aggregate_type": "refund"}, "sink": WEBHOOK_SINK, "path": "/refunds"},
+            {"match": {"aggregate_type": "complaint"}, "sink": WEBHOOK_SINK, "path": "/complaints",
              "dead_letter": {"path": "/dead"}},
             file["routes"][0],
         ]);
-        settings.with("sinks.hooks.http.url", self.webhook.url.as_str()).with("routes", routes)
+        let url_key = format!("sinks.{WEBHOOK_SINK}.http.url");
+        settings.with(&url_key, self.webhook.url.as_str()).with("routes", routes)
     }
 
     /// Makes the running release resend the refunds. The webhook rejects the newest one, which leaves their key incomplete.
@@ -90,7 +94,7 @@ impl UnfinishedWork {
     }
 
     /// Returns the requests since the last call, without the empty entries of connections on which the sink sent nothing.
-    fn take_requests(&self) -> Vec<String> {
+    pub(super) fn take_requests(&self) -> Vec<String> {
         let mut requests = self.webhook.take_requests();
         requests.retain(|request| !request.is_empty());
         requests

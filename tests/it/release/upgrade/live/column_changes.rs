@@ -33,8 +33,8 @@ async fn parked_events_keep_their_renamed_key_through_a_rollback(mut scenario: S
     scenario.insert_events("outbox", "live", 4..=6).await;
     stop_once_all_are_parked(&mut scenario, relay).await;
 
-    // The release discards the column history, and needs a configuration that matches the table. It may not recognize the old
-    // rows' keys, so it gets no route for any event.
+    // A release before 0.7.0 discards the column history, and needs a configuration that matches the table. It may not recognize
+    // the old rows' keys, so no release gets a route for any event.
     scenario.set_tables(json!([{"table": "app.outbox"}]));
     let unused_route = json!([{"match": {"event_type": "unused"}, "sink": "out"}]);
     let relay = Relay::streaming(&scenario.released_settings().with("routes", unused_route)).await;

@@ -1,4 +1,5 @@
-//! Tests a rollback during a pause to 0.6.0, the last release without `pgoutbox pause`.
+//! Tests upgrades and rollbacks during a pause. Version 0.6.0, the last release without `pgoutbox pause`, ignores the pause, and
+//! later releases obey it.
 
 use serde_json::json;
 
@@ -14,6 +15,16 @@ async fn an_older_release_delivers_paused_events_and_the_pause_returns_after_the
         for release in Release::all_supporting(mode).filter(|it| *it == Release::LAST_WITHOUT_PAUSE)
         {
             roll_back_during_pause(Scenario::new(release, mode).await).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binaries: make test-upgrade"]
+async fn a_pause_lasts_through_an_upgrade_and_a_rollback() {
+    for mode in [Mode::Wal, Mode::Polling] {
+        for release in Release::all_supporting(mode).filter(|it| it.has_pauses()) {
+            alternate_binaries_during_pause(Scenario::new(release, mode).await).await;
         }
     }
 }
@@ -43,6 +54,32 @@ async fn roll_back_during_pause(mut scenario: Scenario) {
     let relay = Relay::streaming(&current).await;
     scenario.wait_until_true("SELECT count(*) = 3 FROM pgoutbox.parked WHERE id::int >= 10").await;
     assert!(relay.printed().is_empty());
+    run_successfully(&current, "resume", &[]);
+    scenario.finish_allowing_duplicates(relay, /* max_duplicates */ 0).await;
+}
+
+async fn alternate_binaries_during_pause(mut scenario: Scenario) {
+    let current = with_second_sink(scenario.current_settings());
+    let released = with_second_sink(scenario.released_settings());
+    scenario.init(&released, &[]);
+
+    // The binaries take turns, and run `n` parks event `n`. Each pauses once, so that the other has to read its pause.
+    for (n, settings) in (1..).zip([&released, &current, &released]) {
+        let relay = Relay::streaming(settings).await;
+        if n == 1 {
+            run_successfully(settings, "pause", &["--sink", "out"]);
+        }
+        scenario.insert_events("outbox", "paused", n..=n).await;
+        let all_parked = format!("SELECT count(DISTINCT id) = {n} FROM pgoutbox.parked");
+        scenario.wait_until_true(&all_parked).await;
+        if n == 2 {
+            run_successfully(settings, "pause", &["--sink", "out", "--reason", "rollback"]);
+        }
+        scenario.stop(relay, "TERM").await;
+        assert!(scenario.delivered.is_empty(), "run {n}: {:?}", scenario.delivered);
+    }
+
+    let relay = Relay::streaming(&current).await;
     run_successfully(&current, "resume", &[]);
     scenario.finish_allowing_duplicates(relay, /* max_duplicates */ 0).await;
 }
