@@ -39,6 +39,7 @@ use crate::postgres::preflight::{
     COLUMNS_SUBJECT, Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, polling,
     preflight,
 };
+use crate::postgres::table::CatalogCache;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 
@@ -103,31 +104,41 @@ async fn check_postgres(
     let settings = Settings::from_config(config)?;
     let mut findings = Vec::new();
     let mut session = None;
+    // This ends up with the descriptions of the last shard, whose SQL session also samples the rows.
+    let mut catalog_cache = CatalogCache::default();
     for shard in config.selected_shards() {
-        let (mut found, shard_session) = Box::pin(check_shard(&shard, &settings)).await?;
+        // A starting relay tolerates a column that the table lacks, because the rows that wait in the WAL may still have it. The
+        // purpose `Validate` asks whether future rows can be delivered, so it reports such a column as an error.
+        let (preflight, shard_session) =
+            Box::pin(preflight(&shard, &settings, PreflightPurpose::Validate)).await?;
+        let mut found =
+            Box::pin(check_shard(&shard, &settings, &preflight, shard_session.as_ref())).await;
         // Most findings are the same for all shards, so keep only the new ones.
         found.retain(|finding| !findings.contains(finding));
         findings.extend(found);
         session = shard_session;
+        catalog_cache = preflight.catalog_cache;
         // This shard could not connect, and the others use the same connection settings.
         if session.is_none() {
             break;
         }
     }
     let Some(session) = session else { return Ok((findings, RowSample::default())) };
-    Ok((findings, rows::sample(config, &session).await))
+    let context =
+        Context { config, settings: &settings, session: &session, catalog_cache: &catalog_cache };
+    Ok((findings, rows::sample(&context).await))
 }
 
-/// Checks PostgreSQL for one relay or shard. Also returns the SQL session, if it could connect.
+/// Returns the findings of `preflight` for one relay or shard, and those of the further checks. `session` is `None` if the
+/// preflight could not connect.
 async fn check_shard(
     config: &Config<PostgresConfig>,
     settings: &Settings,
-) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
-    // A starting relay tolerates a column that the table lacks, because the rows that wait in the WAL may still have it. The
-    // purpose `Validate` asks whether future rows can be delivered, so it reports such a column as an error.
-    let (preflight, session) = preflight(config, settings, PreflightPurpose::Validate).await?;
+    preflight: &Preflight,
+    session: Option<&SqlSession>,
+) -> Vec<Finding> {
     let pending_drain = preflight.pending_drain(&config.source);
-    let Preflight { slot, members, is_outside_set, .. } = &preflight;
+    let Preflight { slot, members, is_outside_set, catalog_cache, .. } = preflight;
     let mut findings = preflight.findings.clone();
     findings.extend(unverified_server_warning(settings));
     // `members` lists the shards of the relay's set. Report those that are not running, and a `reshard` that has not finished. Each
@@ -141,8 +152,8 @@ async fn check_shard(
 
     // The remaining checks are skipped for a shard that is not an active member of its set. They are also skipped if the SQL
     // session could not be opened: most need that session, and a replication connection would fail for the same reason.
-    if !is_outside_set && let Some(session) = &session {
-        let context = Context { config, settings, session };
+    if !is_outside_set && let Some(session) = session {
+        let context = Context { config, settings, session, catalog_cache };
         match config.source.mode {
             SourceMode::Wal => {
                 findings.extend(doctor::check_wal_mode(&context, slot.as_ref()).await);
@@ -157,7 +168,7 @@ async fn check_shard(
         // Adapt the fixes to the service or cluster manager that runs the server.
         adapt_fixes_to_provider(&mut findings, session).await;
     }
-    Ok((findings, session))
+    findings
 }
 
 /// Awaits `operation`, or returns a transient failure once `limit` has passed.

@@ -5,6 +5,7 @@ use super::check;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight::{self, Context};
+use crate::postgres::table::CatalogCache;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level, Remedy};
 
@@ -17,7 +18,12 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
         Ok(session) => session,
         Err(failure) => return Ok(Some(failure)),
     };
-    let context = Context { config, settings: &settings, session: &session };
+    let context = Context {
+        config,
+        settings: &settings,
+        session: &session,
+        catalog_cache: &CatalogCache::default(),
+    };
     let is_error = |finding: &Finding| finding.severity == Level::Error;
 
     let mut findings = vec![preflight::check_server(&session, &settings, SourceMode::Wal).await?];

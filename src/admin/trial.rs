@@ -26,7 +26,7 @@ use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Deployment, DeploymentKind};
 use crate::postgres::store::{NamedRelay, StoredState, relays};
-use crate::postgres::table::{Catalog, StatusColumn, Table};
+use crate::postgres::table::{Catalog, CatalogCache, StatusColumn, Table};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Level;
 
@@ -74,7 +74,12 @@ pub async fn plan(
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(config)? };
     let session = client::connect(&settings, APPLICATION_NAME).await?;
     let planner = Planner {
-        context: Context { config, settings: &settings, session: &session },
+        context: Context {
+            config,
+            settings: &settings,
+            session: &session,
+            catalog_cache: &CatalogCache::default(),
+        },
         deployment: Deployment::of(config),
         options,
     };
@@ -125,7 +130,7 @@ impl Planner<'_> {
 
     /// Plans a trial that would store its position as the relay `name`.
     async fn plan_lasting_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
-        let Context { config, settings, session } = self.context;
+        let Context { config, settings, session, .. } = self.context;
         // Check only the server requirements of polling (`SourceMode::Table`), because every relay that stores a position has them.
         // Logical replication is not required yet, since a trial may fall back to the preview.
         let server_finding = preflight::check_server(session, settings, SourceMode::Table).await?;
@@ -284,8 +289,7 @@ impl Planner<'_> {
         stored: Option<&StoredState>,
     ) -> Result<TrialPlan, Failure> {
         let Context { config, session, .. } = self.context;
-        let extra_table_oids = Vec::new();
-        let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
+        let catalog = self.context.catalog().await?;
         let Some((table, status_column)) = first_new_status_column(&catalog, stored)? else {
             return Ok(plan);
         };
@@ -333,7 +337,10 @@ impl Planner<'_> {
         publication.clone_into(&mut copy.source.publication);
         // Logical replication must be available, and the publication must cover every table.
         let is_possible = replication::obstacle(&copy).await?.is_none()
-            && preflight::coverage(session, &copy).await?.omissions.is_empty();
+            && preflight::coverage(session, &copy, &self.context.catalog().await?)
+                .await?
+                .omissions
+                .is_empty();
         Ok(is_possible.then_some(copy))
     }
 

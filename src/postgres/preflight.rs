@@ -45,7 +45,7 @@ use crate::postgres::store::pause::PauseFollower;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::Source;
 use crate::postgres::store::{Decision, RelayView, StateFormat, lease};
-use crate::postgres::table::Catalog;
+use crate::postgres::table::{Catalog, CatalogCache};
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
@@ -59,6 +59,19 @@ pub struct Context<'a> {
     pub config: &'a Config<PostgresConfig>,
     pub settings: &'a Settings,
     pub session: &'a SqlSession,
+    pub catalog_cache: &'a CatalogCache,
+}
+
+impl Context<'_> {
+    /// Returns the descriptions of the configured tables.
+    pub async fn catalog(&self) -> Result<Catalog, Failure> {
+        self.catalog_cache.read(self.session, &self.config.source, /* known */ Vec::new()).await
+    }
+
+    /// Reads the relay's stored state with its tables and its slot. Returns `None` if it has no stored state.
+    pub async fn view(&self) -> Result<Option<RelayView>, Failure> {
+        RelayView::read_with(self.session, &self.config.source, self.catalog_cache).await
+    }
 }
 
 /// The findings of the checks, and the facts that they collected for the start of the relay.
@@ -87,6 +100,8 @@ pub struct Preflight {
     pub decision: Option<Decision>,
     /// Whether the slot is invalidated and the relay will replace it (`on_slot_lost: recover`).
     pub recovers_slot: bool,
+    /// The descriptions of the tables, for further checks in the same SQL session.
+    pub catalog_cache: CatalogCache,
 }
 
 impl Preflight {
@@ -184,10 +199,7 @@ impl Preflight {
     ) -> Result<(), Failure> {
         let catalog = match &self.view {
             Some(view) => &view.catalog,
-            None => {
-                let extra_table_oids = Vec::new();
-                &Catalog::read(context.session, &context.config.source, extra_table_oids).await?
-            }
+            None => &context.catalog().await?,
         };
         self.findings.extend(large_object::check_payload_columns(catalog));
 
@@ -221,7 +233,7 @@ impl Preflight {
         context: &Context<'_>,
         purpose: PreflightPurpose,
     ) -> Result<(), Failure> {
-        let Context { config, settings, session } = context;
+        let Context { config, settings, session, .. } = context;
         let Some(RelayView { stored, state, catalog, .. }) =
             self.view.as_ref().filter(|it| it.stored.is_trusted)
         else {
@@ -253,10 +265,13 @@ pub async fn preflight(
     // A running relay is recognized by the `application_name` `pgoutbox:NAME`, so this connection uses a name of another form.
     let session = match client::connect(settings, "pgoutbox check").await {
         Ok(session) => {
-            let context = Context { config, settings, session: &session };
+            let catalog_cache = CatalogCache::default();
+            let context =
+                Context { config, settings, session: &session, catalog_cache: &catalog_cache };
             if let Err(failure) = preflight.run_checks(&context, &router, purpose).await {
                 preflight.findings.push(Finding::from_failure("server", &failure));
             }
+            preflight.catalog_cache = catalog_cache;
             Some(session)
         }
         Err(failure) => {
@@ -280,7 +295,7 @@ pub async fn check_reload(
     let (mut report, session) =
         Box::pin(preflight(config, settings, PreflightPurpose::Start)).await?;
     if let Some(session) = &session {
-        let context = Context { config, settings, session };
+        let context = Context { config, settings, session, catalog_cache: &report.catalog_cache };
         if config.source.mode == SourceMode::Wal {
             // The running relay frees its walsender, even if it streams from a temporary slot or from another one than `config` names.
             if login::Walsenders::read(&context).await?.is_one_held_by_relay {

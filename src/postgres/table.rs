@@ -10,6 +10,7 @@
 //!
 //! | Item | Purpose |
 //! |---|---|
+//! | [`CatalogCache`] | Lets the steps of one command share the descriptions |
 //! | [`Progress`] | Defines which rows are processed |
 //! | [`ColumnHistory`] | Follows the columns through renames and other migrations |
 //! | [`Baseline`] | Keeps processed rows from being sent again if their `xid` column is NULL or was restored from another server |
@@ -39,6 +40,7 @@ mod ordering_key;
 mod shard_key;
 mod history;
 mod catalog;
+mod catalog_cache;
 mod selection;
 pub mod page;
 mod digest;
@@ -51,6 +53,7 @@ use postgres_protocol::escape::escape_identifier;
 
 pub use self::baseline::Baseline;
 pub use self::catalog::Catalog;
+pub use self::catalog_cache::CatalogCache;
 use self::column::TableColumn;
 pub use self::digest::{Digests, digest, digest_columns};
 pub use self::history::ColumnHistory;

@@ -10,12 +10,12 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::key_order::split_key_warnings;
 use super::{RowSample, with_timeout};
-use crate::config::{Config, PostgresConfig, RouteConfig};
+use crate::config::RouteConfig;
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Catalog;
 use crate::postgres::table::page::{PageLimits, PageQuery, select_rows_sql};
 use crate::primitives::failure::Failure;
 use crate::routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
@@ -36,7 +36,8 @@ const MAX_RECENT_BYTES: usize = 16 << 20;
 /// How many tables the recent rows are read from.
 const MAX_RECENT_TABLES: usize = 10;
 
-pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
+pub(super) async fn sample(context: &Context<'_>) -> RowSample {
+    let config = context.config;
     let mut sample = RowSample::default();
     // `check` warns of routes that *split* an ordering key: they send its events to several destinations, and so lose their order. The
     // tables' shapes only refine those warnings. So the routes are first checked without shapes, which are read only if that gives a
@@ -44,28 +45,25 @@ pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession
     let known_shapes = &[];
     let has_order_warnings = !split_key_warnings(&config.to_generic(), known_shapes).is_empty();
     if has_order_warnings {
-        sample.shapes =
-            with_timeout(TIMEOUT, read_shapes(config, session)).await.unwrap_or_default();
+        sample.shapes = with_timeout(TIMEOUT, read_shapes(context)).await.unwrap_or_default();
     }
     if config.routes.iter().any(|route| route.target.depends_on_events()) {
-        match with_timeout(TIMEOUT, sample_destinations(config, session)).await {
+        match with_timeout(TIMEOUT, sample_destinations(context)).await {
             Ok(found) => sample.destinations = found,
             Err(failure) => sample.failure = Some(failure),
         }
     }
     if config.routes.iter().any(RouteConfig::has_schemas) {
-        sample.recent = Some(read_recent_rows(&config.source, session).await);
+        sample.recent = Some(read_recent_rows(context).await);
     }
     sample
 }
 
 /// Reads the newest rows of each table, or arbitrary ones if no index makes the newest quick to find.
-async fn read_recent_rows(
-    source: &PostgresConfig,
-    session: &SqlSession,
-) -> Result<Vec<OutboxEvent>, Failure> {
-    let additional_oids = Vec::new();
-    let tables = Catalog::read(session, source, additional_oids).await?.readable_tables(source)?;
+async fn read_recent_rows(context: &Context<'_>) -> Result<Vec<OutboxEvent>, Failure> {
+    let session = context.session;
+    let source = &context.config.source;
+    let tables = context.catalog().await?.readable_tables(source)?;
     let mut events = Vec::new();
     for table in tables.iter().take(MAX_RECENT_TABLES) {
         let read = async |order_by: String| {
@@ -106,14 +104,11 @@ async fn read_recent_rows(
 }
 
 /// Reads the columns and roles of each outbox table.
-async fn read_shapes(
-    config: &Config<PostgresConfig>,
-    session: &SqlSession,
-) -> Result<Vec<Shape>, Failure> {
+async fn read_shapes(context: &Context<'_>) -> Result<Vec<Shape>, Failure> {
+    let Context { config, session, .. } = context;
     let mut shapes = Vec::new();
     let tables = publication::configured_tables(session, &config.source).await?;
-    let additional_oids = Vec::new();
-    let catalog = Catalog::read(session, &config.source, additional_oids).await?;
+    let catalog = context.catalog().await?;
     for table in &tables {
         shapes.push(catalog.declared_shape(table));
     }
@@ -122,14 +117,13 @@ async fn read_shapes(
 
 /// Returns the destinations that the sampled rows would go to, each with the route that selects it.
 async fn sample_destinations(
-    config: &Config<PostgresConfig>,
-    session: &SqlSession,
+    context: &Context<'_>,
 ) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
+    let Context { config, session, .. } = context;
     let mut router = Router::new(config);
     let mut destinations = Vec::new();
     let tables = publication::configured_tables(session, &config.source).await?;
-    let additional_oids = Vec::new();
-    let catalog = Catalog::read(session, &config.source, additional_oids).await?;
+    let catalog = context.catalog().await?;
     for table in &tables {
         let shape = Arc::new(catalog.declared_shape(table));
         shape.check_required_roles(table)?;

@@ -35,7 +35,7 @@ use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{self, HasSqlState as _, Settings, SqlState};
 use crate::postgres::preflight;
 use crate::postgres::preflight::Context;
-use crate::postgres::replication::publication::{self, Coverage};
+use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::setup::TRIAL_COMMENT;
 use crate::postgres::setup::live::{self, RelayRole};
@@ -43,7 +43,7 @@ use crate::postgres::setup::statements::{grants, outbox_grant, schema_grant};
 use crate::postgres::store::members::Member;
 use crate::postgres::store::shards;
 use crate::postgres::store::{StateFormat, relays};
-use crate::postgres::table::Catalog;
+use crate::postgres::table::CatalogCache;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -78,7 +78,7 @@ pub(super) async fn run_steps(
         StateFormat::read(session, slot).await?;
     }
 
-    let context = Context { config, settings, session };
+    let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     // The configuration must divide the rows among shards in the same way as the stored state.
     // A *pending* shard belongs to a new set, to which `reshard` has not yet handed over.
@@ -197,8 +197,7 @@ impl Init<'_> {
     /// Checks that the outbox tables exist, and creates the missing ones if `--create-table` is set.
     async fn ensure_outbox_tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let extra_table_oids = Vec::new();
-        let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
+        let catalog = self.context.catalog().await?;
         for table in &publication::configured_tables(session, &config.source).await? {
             let name = TableName::from(table);
             if let Some(found) = catalog.tables.values().find(|it| it.name == name) {
@@ -241,12 +240,13 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
         let name = &config.source.publication;
+        let catalog = self.context.catalog().await?;
         if publication::exists(session, name).await? {
             self.check_publication_sharing(name).await?;
             self.report("exists", &format!("publication {name}"))?;
         } else {
             let tables = publication::configured_tables(session, source).await?;
-            let filters = Catalog::shard_filters(session, source).await?;
+            let filters = catalog.shard_predicates();
             let mut sql = publication::create_sql(source, &tables, &filters);
             // The comment records that a trial has created the publication.
             if source.trial.is_some() {
@@ -256,7 +256,8 @@ impl Init<'_> {
             }
             let error_context = format!("creating publication `{name}`");
             let created =
-                live::change_publication(session, config, &error_context, &sql, &[]).await;
+                live::change_publication(session, config, &catalog, &error_context, &sql, &[])
+                    .await;
             created.map_err(|failure| match &config.file {
                 // The usual fix suggests `init --print`, which needs a configuration file. A trial has none, so its fix quotes the SQL.
                 None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -268,7 +269,7 @@ impl Init<'_> {
         }
 
         // A running relay streams a table as soon as it is published, and must by then be able to backfill its earlier rows.
-        let coverage = preflight::coverage(session, config).await?;
+        let mut coverage = preflight::coverage(session, config, &catalog).await?;
         if !coverage.omissions.is_empty() {
             self.grant_outbox_privileges().await?;
         }
@@ -276,22 +277,19 @@ impl Init<'_> {
         // Three things are repaired: a shard's row filter, missing tables, and the published operations. Any other
         // restriction of the publication is assumed to be deliberate.
         if coverage.has_wrong_filter {
-            let sql =
-                publication::set_tables_sql(name, &Catalog::shard_filters(session, source).await?);
+            let filters = catalog.shard_predicates();
+            let sql = publication::set_tables_sql(name, &filters);
             session.batch(&format!("changing publication `{name}`"), &sql).await?;
             self.report(
                 "changed",
                 &format!("publication {name}: it has this shard's row filter again"),
             )?;
+            coverage = preflight::coverage(session, config, &catalog).await?;
         }
 
-        let Coverage {
-            unlisted: missing_tables,
-            without_replica_identity: tables_without_identity,
-            ..
-        } = preflight::coverage(session, config).await?;
+        let missing_tables = &coverage.unlisted;
         let mut statements = Vec::new();
-        for (table, filter) in &missing_tables {
+        for (table, filter) in missing_tables {
             // `ONLY` excludes inheritance children, which have their own entries if they are missing too.
             statements.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {}",
@@ -304,27 +302,30 @@ impl Init<'_> {
             live::change_publication(
                 session,
                 config,
+                &catalog,
                 &error_context,
                 &statements.join("; "),
-                &tables_without_identity,
+                &coverage.without_replica_identity,
             )
             .await?;
         }
-        for (table, _) in &missing_tables {
+        for (table, _) in missing_tables {
             self.report("added", &format!("table {table} to publication {name}"))?;
         }
+        if !missing_tables.is_empty() {
+            coverage = preflight::coverage(session, config, &catalog).await?;
+        }
 
-        let coverage = preflight::coverage(session, config).await?;
         // If the publication's `publish` option must change, `operations` is its new value.
         if let Some(operations) = &coverage.corrected_publish_option {
             let sql = publication::publish_sql(name, operations);
             let error_context = format!("changing publication `{name}`");
-            live::change_publication(session, config, &error_context, &sql, &[]).await?;
+            live::change_publication(session, config, &catalog, &error_context, &sql, &[]).await?;
             self.report("changed", &format!("publication {name}: it publishes {operations}"))?;
+            coverage = preflight::coverage(session, config, &catalog).await?;
         }
 
         // Warn of tables that lack a replica identity, and fail on the first problem that could not be repaired.
-        let coverage = preflight::coverage(session, config).await?;
         for table in &coverage.without_replica_identity {
             let warning = preflight::replica_identity_warning(source, table);
             self.report("warning", &format!("{}: {}", warning.subject, warning.message))?;
@@ -353,7 +354,7 @@ impl Init<'_> {
 
     /// Grants the privileges on the outbox tables and their schemas, unless `init` is connected as the relay's role.
     async fn grant_outbox_privileges(&mut self) -> Result<(), Failure> {
-        let Context { config, settings, session } = self.context;
+        let Context { config, settings, session, .. } = self.context;
         if live::find_role(session, &settings.user).await?.is_some_and(|role| role.is_current) {
             return Ok(());
         }
@@ -365,7 +366,7 @@ impl Init<'_> {
     }
 
     async fn grant_relay_privileges(&mut self) -> Result<(), Failure> {
-        let Context { config, settings, session } = self.context;
+        let Context { config, settings, session, .. } = self.context;
         let tables = publication::configured_tables(session, &config.source).await?;
         self.grant_missing(grants(config, &tables, settings)).await
     }

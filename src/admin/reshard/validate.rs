@@ -49,8 +49,9 @@ impl ReshardPlan<'_> {
 
         // Each shard gets a new publication, so any row filter or column list in the unsharded relay's publication would be lost.
         if is_wal_mode && self.current_count == 1 {
-            let coverage =
-                preflight::coverage(session, &self.config.for_shard(Shard::UNSHARDED)).await?;
+            let unsharded = self.config.for_shard(Shard::UNSHARDED);
+            let catalog = Catalog::read(session, &unsharded.source, /* known */ Vec::new()).await?;
+            let coverage = preflight::coverage(session, &unsharded, &catalog).await?;
             if let Some((table, restriction)) = coverage.restricted.first() {
                 let message = format!(
                     "table `{table}` is published {restriction}, which shards would not preserve"

@@ -8,6 +8,7 @@ use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{self, HasSqlState as _, Limits, Settings, SqlState};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::{Connection, Identity};
+use crate::postgres::table::CatalogCache;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::{Finding, Level, Remedy};
 
@@ -77,7 +78,12 @@ pub async fn check_for_drain(config: &Config<PostgresConfig>, settings: &Setting
     let direct = Settings { may_be_pooled: false, ..settings.clone() };
     let mut finding = match client::connect(&direct, "pgoutbox check").await {
         Ok(session) => {
-            let context = Context { config, settings: &direct, session: &session };
+            let context = Context {
+                config,
+                settings: &direct,
+                session: &session,
+                catalog_cache: &CatalogCache::default(),
+            };
             let mut finding = check_for_stream(&context).await;
             adapt_fixes_to_provider(std::slice::from_mut(&mut finding), &session).await;
             finding

@@ -18,8 +18,8 @@ use crate::postgres::client::{SqlSession, listen};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::poll::WakeupTrigger;
-use crate::postgres::store::{self, Decision, RelayView, StateFormat, StoredState, relays};
-use crate::postgres::table::{Catalog, StatusColumn, Table, mark_grant_sql};
+use crate::postgres::store::{self, Decision, StateFormat, StoredState, relays};
+use crate::postgres::table::{StatusColumn, Table, mark_grant_sql};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
@@ -41,16 +41,13 @@ pub async fn check(
     let state_table_error = slot::check_state_tables(context).await?;
     let mut relays = Vec::new();
     if state_table_error.is_none() {
-        preflight.view = RelayView::read(session, source).await?;
+        preflight.view = context.view().await?;
         // Another relay's state may have a newer, unreadable format, which must not keep this relay from starting.
         relays = StoredState::all(session).await.unwrap_or_default();
     }
     let catalog = match &preflight.view {
         Some(view) => view.catalog.clone(),
-        None => {
-            let additional_table_oids = Vec::new();
-            Catalog::read(session, source, additional_table_oids).await?
-        }
+        None => context.catalog().await?,
     };
 
     for configured in source.tables.iter().map(TableName::from) {
@@ -240,8 +237,7 @@ pub async fn check_status_columns(context: &Context<'_>) -> Result<Vec<Finding>,
     let source = &context.config.source;
     let mut findings = Vec::new();
     let relays = StoredState::all(session).await.unwrap_or_default();
-    let additional_table_oids = Vec::new();
-    let catalog = Catalog::read(session, source, additional_table_oids).await?;
+    let catalog = context.catalog().await?;
     for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
         let subject = table::subject(&table.config);
         match StatusColumn::of(table) {
@@ -317,7 +313,7 @@ async fn check_notifications(
     trigger: &WakeupTrigger,
     subject: &str,
 ) -> Result<Option<Finding>, Failure> {
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     let tables_with_trigger = trigger.tables(session).await?;
     let Some(first) = tables_with_trigger.first() else { return Ok(None) };
     let tables = publication::configured_tables(session, &config.source).await?;

@@ -4,12 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Context, coverage};
+use super::Context;
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
 use crate::postgres::store::StoredState;
-use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
 /// Whether the role owns the publication `$1`, or may create it if it is missing, and owns all tables with the OIDs `$2`.
@@ -38,18 +37,15 @@ pub enum PublicationNeed {
 impl PublicationNeed {
     /// Compares the publication with the configured tables. If it must change, checks the role's privileges and looks for other readers.
     pub async fn find(context: &Context<'_>) -> Result<Self, Failure> {
-        let Context { config, settings, session } = *context;
-        if coverage(session, config).await?.omissions.is_empty() {
+        let Context { config, settings, session, .. } = *context;
+        let catalog = context.catalog().await?;
+        if super::coverage(session, config, &catalog).await?.omissions.is_empty() {
             return Ok(Self::Nothing);
         }
         let source = &config.source;
         let name = &source.publication;
         let error_context = format!("inspecting publication `{name}`");
         let exists = publication::exists(session, name).await?;
-
-        // Only the configured tables are needed, and no others.
-        let other_table_oids = Vec::new();
-        let catalog = Catalog::read(session, source, other_table_oids).await?;
         let oids: Vec<i64> = catalog.tables.keys().copied().map(i64::from).collect();
         let may_publish: bool =
             session.query_one(&error_context, MAY_PUBLISH_SQL, &[name, &oids]).await?.get(0);

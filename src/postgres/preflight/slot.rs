@@ -57,7 +57,7 @@ pub async fn check(
             unusable_slot_failure(context, name, slot.as_ref(), no_view).await?
         }
         None => {
-            *view = RelayView::read(context.session, &context.config.source).await?;
+            *view = context.view().await?;
             // Another instance may have created a new slot after the query above, and recorded it in the state that was just read.
             // The slot is therefore read again before it is reported as missing or lost.
             if slot.as_ref().is_none_or(SlotInfo::is_lost) {
@@ -71,7 +71,7 @@ pub async fn check(
     };
 
     // An invalidated slot is only a warning if the relay will recover it automatically.
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     if let Some(lost) = start_failure.as_ref()
         && let Some(view) = view.as_ref()
         && config.source.recovers_lost_slot
@@ -197,7 +197,7 @@ async fn unusable_slot_failure(
     view: Option<&RelayView>,
 ) -> Result<Option<Failure>, Failure> {
     let Some(slot) = slot else { return Ok(None) };
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     let incompatibility = slot_incompatibility(name, slot, &settings.dbname);
     if incompatibility.is_some() || !slot.is_lost() {
         return Ok(incompatibility);

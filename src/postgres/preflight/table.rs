@@ -40,8 +40,7 @@ pub async fn check(
     let source = &config.source;
     let findings = &mut preflight.findings;
     let tables = publication::configured_tables(session, source).await?;
-    let extra_table_oids = Vec::new();
-    let catalog = Catalog::read(session, source, extra_table_oids).await?;
+    let catalog = context.catalog().await?;
 
     let mut columns_needed = Vec::new();
     for (index, table) in tables.iter().enumerate() {
@@ -84,16 +83,15 @@ pub async fn check(
 }
 
 /// Determines how well the publication covers the configured tables. Fails if a table lacks a column that the
-/// configuration refers to.
+/// configuration refers to. `catalog` gives only the tables' columns, so it may predate a change to the publication.
 pub async fn coverage(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
+    catalog: &Catalog,
 ) -> Result<Coverage, Failure> {
     let router = Router::new(config);
     let mut columns_needed = Vec::new();
     let tables = publication::configured_tables(session, &config.source).await?;
-    let extra_table_oids = Vec::new();
-    let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
     for table in &tables {
         let shape = catalog.declared_shape(table);
         columns_needed.push(required_columns(&router, table, &shape, PreflightPurpose::Validate)?);

@@ -6,7 +6,7 @@ use super::statements::{NOTIFY_FUNCTION_SQL, partition_functions_sql, table_sql,
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::{CANCELED, Limits, SqlSession};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Table;
+use crate::postgres::table::{Catalog, Table};
 use crate::postgres::{preflight, store};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -96,6 +96,7 @@ pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
 pub async fn change_publication(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
+    catalog: &Catalog,
     error_context: &str,
     sql: &str,
     already_affected: &[(TableName, Vec<TableName>)],
@@ -103,7 +104,7 @@ pub async fn change_publication(
     // Open a transaction that runs `sql` with the SQL session's own timeouts.
     session.begin(error_context, Limits::INHERITED, sql).await?;
     // The open transaction already sees the changed publication, so this lists the tables that would have the problem after a commit.
-    let affected = preflight::coverage(session, config).await?.without_replica_identity;
+    let affected = preflight::coverage(session, config, catalog).await?.without_replica_identity;
     // Returning early leaves the transaction uncommitted, so the change never takes effect.
     if let Some(table) = affected.iter().find(|it| !already_affected.contains(it)) {
         return Err(preflight::replica_identity_warning(&config.source, table).to_failure());

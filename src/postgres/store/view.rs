@@ -6,7 +6,7 @@ use super::state::{Repair, State};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::table::Catalog;
+use crate::postgres::table::{Catalog, CatalogCache};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -29,12 +29,21 @@ impl RelayView {
         session: &SqlSession,
         source: &PostgresConfig,
     ) -> Result<Option<Self>, Failure> {
+        Self::read_with(session, source, &CatalogCache::default()).await
+    }
+
+    /// Like [`Self::read`], but takes the descriptions of the tables from `catalog_cache` if it has them.
+    pub async fn read_with(
+        session: &SqlSession,
+        source: &PostgresConfig,
+        catalog_cache: &CatalogCache,
+    ) -> Result<Option<Self>, Failure> {
         let Some(name) = &source.slot else { return Ok(None) };
         // The slot is read before the state, because a running relay stores a position before it confirms it. In the other order,
         // the slot could be ahead of the state, as if another client had advanced it.
         let slot = slot::describe(session, name).await?.filter(SlotInfo::is_local_pgoutput);
         let Some(stored) = StoredState::read(session, name).await? else { return Ok(None) };
-        let catalog = Catalog::read(session, source, stored.table_oids()).await?;
+        let catalog = catalog_cache.read(session, source, stored.table_oids()).await?;
         // The effective state is the stored one in the current format, and without its progress if it was restored from a dump.
         let mut view =
             Self { state: stored.effective_state(&catalog, Some(source)), stored, catalog, slot };

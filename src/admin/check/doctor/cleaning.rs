@@ -60,7 +60,7 @@ async fn check_retention(
     table: &TableConfig,
     retention: &RetentionConfig,
 ) -> Result<Option<Finding>, Failure> {
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     let subject = format!("table `{}`", TableName::from(table));
     // Look up the table as the cleaner would, which gives its retention period (`keep`) and the method of removing its rows.
     let described = CleanedTable::describe(session, &config.source, table, retention).await;

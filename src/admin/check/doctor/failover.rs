@@ -45,7 +45,7 @@ pub(super) async fn check(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
 ) -> Result<Vec<Finding>, Failure> {
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     let (Some(name), Some(slot)) = (&config.source.slot, slot) else {
         let others = standbys::other_primaries(session, settings).await?;
         return Ok(others.iter().filter_map(split_brain).collect());

@@ -7,7 +7,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -52,7 +52,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     };
     let zone: &str = zone.get(0);
 
-    let catalog = Catalog::read(session, &config.source, /* known */ Vec::new()).await?;
+    let catalog = context.catalog().await?;
     for table in &publication::configured_tables(session, &config.source).await? {
         let name = TableName::from(table);
         let Some(table) = catalog.find(table) else { continue };

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::postgres::preflight::Context;
 use crate::postgres::store::StoredState;
-use crate::postgres::table::{Catalog, OtherStatus};
+use crate::postgres::table::OtherStatus;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -22,10 +22,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     if !has_status_column {
         return Ok(Vec::new());
     }
-
-    // Describe the configured tables, and no others.
-    let extra_table_oids = Vec::new();
-    let catalog = Catalog::read(session, source, extra_table_oids).await?;
+    let catalog = context.catalog().await?;
     let began = Instant::now();
     // Read the stored state of every relay in the database. A failure is ignored here, because another check reports it.
     let relays = StoredState::all(session).await.unwrap_or_default();

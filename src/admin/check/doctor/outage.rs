@@ -6,7 +6,6 @@
 use crate::config::WalBudget;
 use crate::postgres::preflight::Context;
 use crate::postgres::preflight::recovery::table_obstacle;
-use crate::postgres::store::RelayView;
 use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
@@ -16,9 +15,9 @@ use crate::report::finding::Finding;
 const SLOT_LIMIT: &str = "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))";
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     // The view combines the relay's stored state, slot and tables. There is none before `init`.
-    let Some(view) = RelayView::read(session, &config.source).await? else { return Ok(Vec::new()) };
+    let Some(view) = context.view().await? else { return Ok(Vec::new()) };
     let limit: i64 = session.query_one("reading the slot limit", SLOT_LIMIT, &[]).await?.get(0);
 
     // A slot that the relay took over from another client has no recorded creation time.

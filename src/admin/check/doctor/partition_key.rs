@@ -5,7 +5,6 @@
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -41,7 +40,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(findings);
     }
 
-    let catalog = Catalog::read(session, &config.source, /* known */ Vec::new()).await?;
+    let catalog = context.catalog().await?;
     for table in catalog.tables.values() {
         // The setting `mark` configures the table's status column.
         let Some(mark) = &table.config.mark else { continue };

@@ -6,7 +6,6 @@ use crate::postgres::preflight::Context;
 use crate::postgres::store::StoredState;
 use crate::postgres::store::receipts::AuditStore;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
-use crate::postgres::table::Catalog;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
@@ -78,8 +77,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     };
 
     // Explain each table that the audit omits, or whose newest rows it exempts for now.
-    let extra_table_oids = Vec::new();
-    let catalog = Catalog::read(session, source, extra_table_oids).await?;
+    let catalog = context.catalog().await?;
     let tables = catalog.tables.values();
     let mut omitted: Vec<_> = tables
         .filter_map(|table| {

@@ -33,7 +33,7 @@ const REQUIRED_CONNECTIONS: i32 = 6;
 const EXPIRY_WARNING_SECONDS: f64 = 30.0 * 86_400.0;
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let Context { config, settings, session } = context;
+    let Context { config, settings, session, .. } = context;
     let row = session.query_one("reading role attributes", ROLE_ATTRIBUTES_QUERY, &[]).await?;
     let may_monitor = row.get(0);
     let connection_limits = [row.get(1), row.get(2)];

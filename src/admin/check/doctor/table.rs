@@ -7,7 +7,6 @@ use crate::postgres::preflight::{Context, polling};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{TableName, dollar_quote, literal};
 use crate::postgres::store::{StoredState, relays};
-use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
@@ -42,9 +41,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     let mut findings = Vec::new();
     let role = &context.settings.user;
     findings.extend(check_immediate_deletion(context).await?);
-
-    let extra_table_oids = Vec::new();
-    let catalog = Catalog::read(context.session, &context.config.source, extra_table_oids).await?;
+    let catalog = context.catalog().await?;
     for table in catalog.tables.values() {
         let name = &table.name;
         let doing = format!("reading catalog entries for `{name}`");

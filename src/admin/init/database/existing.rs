@@ -116,10 +116,7 @@ impl Init<'_> {
         &mut self,
         backfill: Option<bool>,
     ) -> Result<ExistingRows, Failure> {
-        let extra_table_oids = Vec::new();
-        let catalog =
-            Catalog::read(self.context.session, &self.context.config.source, extra_table_oids)
-                .await?;
+        let catalog = self.context.catalog().await?;
         self.decide_existing_rows_of(catalog.tables.into_values().collect(), backfill).await
     }
 
@@ -337,8 +334,7 @@ impl Init<'_> {
 
         let marking_note =
             if will_mark_rows { ", and `run` updates their status column" } else { "" };
-        let extra_table_oids = Vec::new();
-        let catalog = Catalog::read(session, source, extra_table_oids).await?;
+        let catalog = self.context.catalog().await?;
         let notice =
             SkipNotice::count(session, source, &catalog, &rows, &format!("{reason}{marking_note}"))
                 .await;

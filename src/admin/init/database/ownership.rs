@@ -5,7 +5,6 @@
 
 use super::Init;
 use crate::postgres::preflight::Context;
-use crate::postgres::store::RelayView;
 use crate::postgres::store::deployment::{self, TrialPosition};
 use crate::primitives::failure::Failure;
 
@@ -16,7 +15,7 @@ impl Init<'_> {
     pub(super) async fn resolve_trial_ownership(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         // Without stored state under this relay's name, there is nothing to decide.
-        let Some(view) = RelayView::read(session, &config.source).await? else { return Ok(()) };
+        let Some(view) = self.context.view().await? else { return Ok(()) };
         deployment::check_trial_may_use_state(session, config, &view.stored).await?;
         let takes_over_from_trial =
             deployment::replaces_printing_trial(session, config, &view.stored).await?;

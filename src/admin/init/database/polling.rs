@@ -1,8 +1,7 @@
 //! Implements the steps of `init` for a polling relay: indexes, the privilege to update status columns, wakeup triggers
 //! and the stored state. A relay in WAL mode uses the steps for indexes and status columns too.
 //!
-//! The functions of `live` run their SQL on the connected database, as opposed to writing it into a script. `Catalog::read` describes the
-//! configured tables, and any further ones whose OIDs it is given.
+//! The functions of `live` run their SQL on the connected database, as opposed to writing it into a script.
 
 use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
@@ -13,7 +12,7 @@ use crate::postgres::setup::index::IndexBuilder;
 use crate::postgres::setup::live;
 use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::{StoredState, shards};
-use crate::postgres::table::{Catalog, Index, StatusColumn, Table, mark_grant_sql};
+use crate::postgres::table::{Index, StatusColumn, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
@@ -21,9 +20,7 @@ impl Init<'_> {
     pub(super) async fn set_up_polling(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
-        let extra_table_oids = Vec::new();
-        for table in Catalog::read(session, &config.source, extra_table_oids).await?.tables.values()
-        {
+        for table in self.context.catalog().await?.tables.values() {
             match table.polling_status_column() {
                 // `status_column` is `None` if the table is polled by transaction ID instead.
                 Ok(status_column) => {
@@ -67,10 +64,7 @@ impl Init<'_> {
 
     /// Creates the index and grants the privilege that a relay in WAL mode needs for each table with a status column.
     pub(super) async fn prepare_status_columns(&mut self) -> Result<(), Failure> {
-        let config = self.context.config;
-        let session = self.context.session;
-        let extra_table_oids = Vec::new();
-        let catalog = Catalog::read(session, &config.source, extra_table_oids).await?;
+        let catalog = self.context.catalog().await?;
         // The setting `mark` configures a table's status column.
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
             self.ensure_index_and_update_grant(table, StatusColumn::of(table)?).await?;

@@ -57,7 +57,7 @@ impl Init<'_> {
         self.resolve_trial_ownership().await?;
         // State that was restored from a dump is not trusted, and is left for `recover`.
         let Some(RelayView { stored, catalog, .. }) =
-            RelayView::read(session, source).await?.filter(|it| it.stored.is_trusted)
+            self.context.view().await?.filter(|it| it.stored.is_trusted)
         else {
             return Ok(());
         };
@@ -181,7 +181,7 @@ impl Init<'_> {
     pub(super) async fn ensure_slot(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let existing_slot = slot::describe(session, name).await?;
-        let view = RelayView::read(session, &config.source).await?;
+        let view = self.context.view().await?;
         if view.is_none() {
             // A `reshard` may have removed the state since `init` began. Nobody would read a new slot for the replaced relay.
             store::shards::verify_count(session, &config.source).await?;
@@ -205,12 +205,9 @@ impl Init<'_> {
                 &format!("slot {name}: `run` creates it once the backfill has caught up"),
             ),
             (Decision::Adopt, _) => {
-                let registered_oids = Vec::new();
                 let existing = match self.options.backfill {
                     Some(true) => self.decide_existing_rows().await?,
-                    _ => ExistingRows::for_adopted_slot(
-                        Catalog::read(session, &config.source, registered_oids).await?,
-                    ),
+                    _ => ExistingRows::for_adopted_slot(self.context.catalog().await?),
                 };
                 self.create_state(name, &existing, StartingPoint::AdoptedSlot(confirmed_position))
                     .await?;
@@ -307,8 +304,7 @@ impl Init<'_> {
 
         if matches!(start, StartingPoint::AdoptedSlot(_)) && !existing.should_backfill {
             let Context { config, session, .. } = self.context;
-            let registered_oids = Vec::new();
-            let catalog = Catalog::read(session, &config.source, registered_oids).await?;
+            let catalog = self.context.catalog().await?;
             let notice = SkipNotice::of_adopted_slot(session, &config.source, &catalog).await;
             return match notice {
                 Some(notice) => self.observer.report_skipped_rows(&notice),

@@ -16,7 +16,7 @@ const OWNER_CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 impl Init<'_> {
     /// Creates or repairs each schedule table, and grants the relay the privileges to move its rows.
     pub(super) async fn ensure_schedule_tables(&mut self) -> Result<(), Failure> {
-        let Context { config, settings, session } = self.context;
+        let Context { config, settings, session, .. } = self.context;
         for table in ScheduleTable::all(&config.source) {
             // Check and grant the privileges of the relay's user, who may differ from the user who runs `init`.
             let mut table = table.for_role(&settings.user);

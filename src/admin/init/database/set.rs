@@ -19,7 +19,7 @@ use crate::postgres::store::members::Members;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::State;
 use crate::postgres::store::{self, RelayView, StateTransaction};
-use crate::postgres::table::Catalog;
+use crate::postgres::table::{Catalog, CatalogCache};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -182,7 +182,7 @@ pub(in crate::admin) async fn prepare_pending_shards(
     session: &SqlSession,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
-    let context = Context { config, settings, session };
+    let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
     let shard_configs = config.all_shards();
     // `backfill_choice` remembers whether to backfill existing rows, so that the operator is asked only once. It starts undecided.
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };

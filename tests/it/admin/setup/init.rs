@@ -14,6 +14,7 @@ in_fast_suite!(a_second_init_changes_nothing, the_printed_sql_does_what_init_doe
 on_postgres!(
     an_unprivileged_role_is_advised_to_use_an_admin_url_or_print,
     an_existing_slot_is_adopted,
+    init_and_check_describe_the_tables_again_only_after_a_change,
     init_names_the_transaction_it_waits_for_and_leaves_no_slot,
     init_names_a_prepared_transaction_of_another_database
 );
@@ -239,4 +240,31 @@ async fn init_names_a_prepared_transaction_of_another_database(server: Server) {
 
     other_database.run("ROLLBACK PREPARED 'orphan'").await;
     init(&database, &settings, &[]).await;
+}
+
+async fn init_and_check_describe_the_tables_again_only_after_a_change(server: Server) {
+    let preload = [("shared_preload_libraries", "pg_stat_statements")];
+    let postgres = PrivatePostgres::start(server, &preload).await;
+    let database = Database::create_on(&postgres.cluster(), "described").await;
+    database.create_outbox().await;
+    database.sql().run("CREATE EXTENSION pg_stat_statements").await;
+    let settings = stdout_settings(&database);
+    let descriptions_since_last_call = async || {
+        let count =
+            "SELECT sum(calls) FROM pg_stat_statements WHERE query ~ '^SELECT to_json.described'";
+        let count = database.sql().value(count).await.unwrap();
+        database.sql().run("SELECT pg_stat_statements_reset()").await;
+        count
+    };
+
+    // The first `init` describes the tables at its start, after it has published them and granted access, and in the
+    // transaction that writes the relay's state.
+    init(&database, &settings, &[]).await;
+    assert_eq!(descriptions_since_last_call().await, "3");
+
+    init(&database, &settings, &[]).await;
+    assert_eq!(descriptions_since_last_call().await, "1");
+
+    check(&settings).await;
+    assert_eq!(descriptions_since_last_call().await, "1");
 }
