@@ -39,7 +39,7 @@ jobs:
             /var/tmp/pgoutbox-ci
             /usr/local/cargo/registry
           # The workflow pins Rust, and the scripts pin the servers. An older cache is never used, so it cannot grow.
-          # Only `fast` builds the linters' dependencies, so the other jobs must not save their cache under its key.
+          # `fast` has its own key, because only it builds the linters' dependencies.
           key: ci-${{ matrix.parts == 'fast' && 'fast' || 'slow' }}-${{ hashFiles('Cargo.*', '.cargo/*', '.github/workflows/checks.yml', 'dev/cargo', 'dev/tool', 'dev/lib/*') }}
       - run: CI_CACHE=/var/tmp/pgoutbox-ci bash .ci/run full ${{ matrix.parts }}
       - uses: actions/upload-artifact@v4

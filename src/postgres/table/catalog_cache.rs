@@ -31,7 +31,7 @@ impl CatalogCache {
         }
 
         let catalog = Box::pin(Catalog::read(session, source, known)).await?;
-        // The cache holds only configured tables, so that it never answers with another caller's known tables.
+        // A catalog with unconfigured or dropped tables is specific to `known`, so it is not cached.
         if catalog.unconfigured.is_empty() && catalog.dropped.is_empty() {
             *self.0.lock() = Some((shard, catalog.clone()));
         }
