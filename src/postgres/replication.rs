@@ -23,6 +23,7 @@ pub mod slot;
 pub mod publication;
 mod encrypted;
 mod pacing;
+mod receive_buffer;
 mod socket;
 mod protocol;
 mod connection;

@@ -13,6 +13,7 @@ use tracing::debug;
 
 use super::encrypted::BufferedTls;
 use super::pacing::{MAX_SEGMENT_BYTES, Pacer, receive_buffer};
+use super::receive_buffer::read_with_size;
 use crate::postgres::client::tls::Fallback;
 use crate::postgres::client::{Settings, dial};
 use crate::primitives::failure::Failure;
@@ -33,6 +34,8 @@ pub(super) struct Socket {
     stream: socket2::Socket,
     /// Decides how long to sleep before each read, from how many bytes the previous reads have returned.
     pub(super) pacer: Pacer,
+    /// The size of the receive buffer in bytes, or `None` if the kernel chooses it.
+    buffer_bytes: Option<usize>,
 }
 
 impl Socket {
@@ -48,23 +51,22 @@ impl Socket {
 
     pub(super) fn new(stream: socket2::Socket) -> io::Result<Self> {
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
-        Ok(Self { pacer: Pacer::new(stream.local_addr()?.is_unix()), stream })
+        Ok(Self { pacer: Pacer::new(stream.local_addr()?.is_unix()), stream, buffer_bytes: None })
     }
 
     /// Limits the TCP receive window if the server is nearby, so that the window fills during a pause and the server
-    /// coalesces its messages. That permanently disables the kernel's autotuning.
+    /// coalesces its messages.
     pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
-        let mut buffer = None;
         // `receive_buffer` returns a size only for a nearby server. The small segment size must also have taken effect: if only a few
         // segments fit into the window, the server can stall while it waits for room for a whole segment.
         if let Some(bytes) = receive_buffer(round_trip)
             && self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT_BYTES)
             && self.stream.set_recv_buffer_size(bytes).is_ok()
         {
-            buffer = Some(bytes);
+            self.buffer_bytes = Some(bytes);
         }
-        debug!(?round_trip, buffer, "measured the replication connection");
-        if buffer.is_some() {
+        debug!(?round_trip, buffer = self.buffer_bytes, "measured the replication connection");
+        if self.buffer_bytes.is_some() {
             // The pacer may now choose pauses that are long enough for the window to fill.
             self.pacer.enable_window_filling(round_trip);
         }
@@ -97,7 +99,10 @@ impl Read for Socket {
     )]
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         thread::sleep(self.pacer.next_pause(Instant::now()));
-        let result = self.stream.read(buffer);
+        let result = match self.buffer_bytes {
+            Some(size) => read_with_size(&self.stream, size, buffer),
+            None => self.stream.read(buffer),
+        };
         self.pacer.on_read(result.as_ref().copied().unwrap_or(0), buffer.len());
         result
     }

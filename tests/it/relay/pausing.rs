@@ -3,12 +3,14 @@
 //! | Submodule | Tests |
 //! |---|---|
 //! | `draining` | The events that are in flight when a pause begins |
+//! | `full_window` | The replication connection while the relay does not read it |
 //! | `lifetime` | What a pause survives, and what ends it |
 //! | `waiting_events` | Where the paused events wait, and how other operations treat them |
 //!
 //! Invoices go to the sink `billing`, and orders to `shipping`. `database.insert` takes an aggregate type, a key and an event number.
 
 mod draining;
+mod full_window;
 mod lifetime;
 mod waiting_events;
 
