@@ -114,6 +114,10 @@ impl CleanPlan<'_> {
                 continue;
             }
 
+            if let Some(warning) = &table.warning {
+                tracing::warn!(fix = warning.known_fix(), "{warning}");
+            }
+
             let mut cleaning = Cleaning::begin(session, &config.source, table, dry_run).await?;
             observe(CleanEvent::Started)?;
             loop {

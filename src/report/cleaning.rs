@@ -47,6 +47,8 @@ pub enum HoldReason {
     /// The configuration names two values of the status column: `unsent` for a new row, and `sent` for a delivered one. The application
     /// has at some time given these rows a third value, such as `draft`, so they are not known to have been delivered.
     OtherStatus,
+    /// The table also holds a framework's own work, and these rows are not finished.
+    UnfinishedWork,
     /// The rows count as processed, but have no receipt.
     MissingReceipt,
     /// A transaction that is older than the rows is still open. The audit that must precede their deletion waits for its end.

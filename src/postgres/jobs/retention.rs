@@ -10,6 +10,7 @@
 //!
 //! `work` runs these stages in steps, so that its caller can pause, and a [`CleaningStep`] is the state of the pass after one step.
 //! Beforehand, `table` finds the column that gives a row's age, and the [`CleaningMethod`]: deleting rows or dropping partitions.
+//! `unfinished` finds the rows that a framework still needs for work of its own, which are kept too.
 //! `transaction` identifies an open transaction that delays the deletion, for the report.
 //!
 //! Partitions are dropped through the SQL function `pgoutbox.drop_partition`, whose signature [`drop_partition_signature`] returns.
@@ -19,6 +20,7 @@ mod partitions;
 mod readers;
 mod proof;
 mod sweep;
+mod unfinished;
 mod table;
 mod transaction;
 mod work;

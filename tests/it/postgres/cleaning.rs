@@ -3,6 +3,7 @@
 
 mod concurrent_writers;
 mod daily_partitions;
+mod frameworks;
 mod quoted_names;
 mod rows;
 

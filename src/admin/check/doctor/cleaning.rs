@@ -1,6 +1,8 @@
 //! Checks, for `pgoutbox check`, that retention can delete each table's old rows, and that a table with daily partitions
 //! has one for tomorrow.
 
+use std::sync::Arc;
+
 use super::default_partition::blocked_by_default_partition;
 use crate::config::{OnOperation, Operation, RetentionConfig, TableConfig};
 use crate::postgres::jobs::retention::{
@@ -10,10 +12,11 @@ use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::live;
+use crate::postgres::table::Table;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_duration};
-use crate::report::finding::Finding;
+use crate::report::finding::{Finding, Level};
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
@@ -23,9 +26,13 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     }
     let tables = publication::configured_tables(context.session, &context.config.source).await?;
     findings.extend(unbounded_growth(&tables));
+    let catalog = context.catalog().await?;
     for table in &tables {
-        if let Some(retention) = &table.retention {
-            findings.extend(check_retention(context, table, retention).await?);
+        // The check of the publication reports a table that does not exist.
+        if let Some(retention) = &table.retention
+            && let Some(found) = catalog.find(table)
+        {
+            findings.extend(check_retention(context, found, retention).await?);
         }
         findings.extend(check_future_partitions(context, &TableName::from(table)).await?);
     }
@@ -57,22 +64,27 @@ fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
 /// Reports how retention removes the table's old rows, or why it cannot. Returns `None` if the table does not exist.
 async fn check_retention(
     context: &Context<'_>,
-    table: &TableConfig,
+    table: &Arc<Table>,
     retention: &RetentionConfig,
 ) -> Result<Option<Finding>, Failure> {
-    let Context { config, settings, session, .. } = context;
-    let subject = format!("table `{}`", TableName::from(table));
+    let Context { settings, session, .. } = context;
+    let subject = format!("table `{}`", table.name);
     // Look up the table as the cleaner would, which gives its retention period (`keep`) and the method of removing its rows.
-    let described = CleanedTable::describe(session, &config.source, table, retention).await;
+    let described = CleanedTable::of(session, Arc::clone(table), retention).await;
     let table_to_clean = match described {
         Ok(Some(table_to_clean)) => table_to_clean,
-        // The table does not exist, which the check of the publication reports.
+        // The table was dropped a moment ago.
         Ok(None) => return Ok(None),
         Err(failure) => return Ok(Some(Finding::from_failure(subject, &failure))),
     };
     // The relay's role needs the privileges to remove the rows.
     if let Err(failure) = table_to_clean.require_privileges(settings) {
         return Ok(Some(Finding::from_failure(subject, &failure)));
+    }
+
+    if let Some(warning) = &table_to_clean.warning {
+        let finding = Finding::from_failure_with_leading_subject(warning);
+        return Ok(Some(Finding { severity: Level::Warning, ..finding }));
     }
 
     let keep = show_duration(table_to_clean.keep);

@@ -74,11 +74,15 @@ impl Cleaner {
     }
 }
 
-/// Whether a warning concerns the deletion of rows or the creation of partitions.
+/// What a warning concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum WarningSubject {
+    /// The deletion of rows.
     Rows,
+    /// The creation of partitions.
     Partitions,
+    /// Other readers of the table, who may still need its rows.
+    Subscribers,
 }
 
 struct CleanerTask {
@@ -200,7 +204,13 @@ impl CleanerTask {
         table.require_privileges(&self.settings)?;
 
         let is_dry_run = false;
+        let name = table.table.name.clone();
+        let warning = table.warning.clone();
         let mut cleaning = Cleaning::begin(session, source, table, is_dry_run).await?;
+        if let Some(warning) = warning {
+            self.warn_once(&name, WarningSubject::Subscribers, &warning);
+        }
+
         let step = loop {
             let (session, generation) = self.session.get_with_generation().await?;
             // The generation changes with each reconnect. `verify_server` then fails if the server has restarted or failed over, because it
@@ -251,6 +261,7 @@ impl CleanerTask {
             let fix = failure.known_fix().unwrap_or("");
             match subject {
                 WarningSubject::Rows => warn!(%table, %failure, fix, "cannot delete expired rows"),
+                WarningSubject::Subscribers => warn!(%table, fix, "{failure}"),
                 WarningSubject::Partitions => {
                     warn!(%table, %failure, fix, "cannot create partitions");
                 }
@@ -285,10 +296,13 @@ impl CleanerTask {
             let why = match first.reason {
                 HoldReason::Rejected => "they cannot be deleted",
                 HoldReason::Resend => "a resend may need them",
+                HoldReason::UnfinishedWork => "the application has not finished them",
                 HoldReason::OpenTransaction => "an older transaction is open",
                 _ => "they are not known to be published",
             };
-            warn!(%table, rows = overdue, by, fix, "keeping expired rows: {why}");
+            // Rows that a resend or a framework needs are kept, but do not count as overdue.
+            let rows = first.rows.max(*overdue);
+            warn!(%table, rows, by, fix, "keeping expired rows: {why}");
         }
     }
 

@@ -3,8 +3,8 @@
 //! An outbox has no index that would find old rows, so the *sweep* scans one range of blocks at a time. Each count and
 //! each DELETE is a short transaction with a short lock timeout, so it never blocks the application for long.
 //!
-//! An expired row is *deletable* if every *reader* (a relay that reads the table) has processed it, no parked event or
-//! resend needs it, and the comparison with the receipts gives no reason to keep it.
+//! An expired row is *deletable* if every *reader* (a relay that reads the table) has processed it, no parked event,
+//! resend or framework needs it, and the comparison with the receipts gives no reason to keep it.
 
 use std::time::Duration;
 
@@ -65,6 +65,8 @@ pub(super) struct Sweep {
     /// `sent`, and nothing shows whether a row with any other, such as `RETRY`, was delivered. Such a row stays selected if it is later
     /// updated to `unsent`, unless the relay polls by that column, because no other relay sends an updated row.
     has_other_status: Condition,
+    /// Selects the rows of a framework's [unfinished work](super::unfinished).
+    is_unfinished: Condition,
     /// The rows that lack a receipt, or have not been compared with the receipts.
     kept: KeptRows,
     /// An SQL expression that tries to take the advisory lock for cleaning this table.
@@ -84,6 +86,8 @@ pub(super) struct ExpiredRowCounts {
     /// One count for each condition in [`Sweep::needed`]. A row can be part of several counts.
     pub(super) needed: Vec<u64>,
     pub(super) with_other_status: u64,
+    /// The rows of a framework's unfinished work.
+    pub(super) unfinished: u64,
     /// The processed rows that lack a receipt.
     pub(super) unaccounted: u64,
     /// The rows that have not been compared with the receipts.
@@ -101,6 +105,7 @@ impl ExpiredRowCounts {
         self.deletable += more.deletable;
         self.unprocessed += more.unprocessed;
         self.with_other_status += more.with_other_status;
+        self.unfinished += more.unfinished;
         self.unaccounted += more.unaccounted;
         self.uncompared += more.uncompared;
         self.behind_transaction += more.behind_transaction;
@@ -162,6 +167,7 @@ impl Sweep {
                 .collect(),
             is_processed: Condition::all(processed_by_reader()).and(&has_other_status.negated()),
             has_other_status,
+            is_unfinished: Condition::any(table.unfinished_work.as_ref().map(|it| it.rows.clone())),
             kept,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
             was_rewritten: false,
@@ -324,6 +330,7 @@ impl Sweep {
                 .behind_transaction
                 .and(&self.is_processed)
                 .and(&self.kept.unaccounted.negated()),
+            &self.is_unfinished,
         ];
         let first_needed_column = kinds.len();
         let columns: Vec<_> = kinds.into_iter().chain(&self.needed).map(Condition::count).collect();
@@ -347,6 +354,7 @@ impl Sweep {
             unaccounted: count(3),
             uncompared: count(4),
             behind_transaction: count(5),
+            unfinished: count(6),
             needed: (first_needed_column..columns.len()).map(count).collect(),
             ..ExpiredRowCounts::default()
         })
@@ -356,7 +364,8 @@ impl Sweep {
         let KeptRows { unaccounted, uncompared, .. } = &self.kept;
         // These are the last two conditions of `needed`. `is_processed` already covers the others.
         let needed_by_resend_or_parking = self.needed.iter().rev().take(2);
-        let reasons = needed_by_resend_or_parking.chain([unaccounted, uncompared]);
+        let reasons =
+            needed_by_resend_or_parking.chain([unaccounted, uncompared, &self.is_unfinished]);
         self.is_processed.and(&Condition::any(reasons.cloned()).negated())
     }
 }

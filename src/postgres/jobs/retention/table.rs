@@ -7,6 +7,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
+use super::unfinished::{UnfinishedWork, subscriber_warning};
 use crate::config::{PostgresConfig, RetentionConfig, TableConfig};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::replication::quote::TableName;
@@ -55,10 +56,14 @@ pub struct CleanedTable {
     /// The retention period.
     pub keep: Duration,
     pub method: CleaningMethod,
+    /// Why deleting the table's rows may harm the application, if it may.
+    pub warning: Option<Failure>,
     /// Whether the relay's role may delete rows and, if the table has daily partitions, drop those.
     may_delete: bool,
     /// The quoted name of the column that says when a row was written.
     pub(super) time_column: String,
+    /// The rows that a framework still needs, or `None` for an ordinary outbox.
+    pub(super) unfinished_work: Option<UnfinishedWork>,
 }
 
 /// How expired rows are removed.
@@ -91,11 +96,20 @@ impl CleanedTable {
         config: &TableConfig,
         retention: &RetentionConfig,
     ) -> Result<Option<Self>, Failure> {
-        let name = TableName::from(config);
+        match Catalog::read_table(session, source, config).await? {
+            Some(table) => Self::of(session, table, retention).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Self::describe`], for a table that the caller has already read from the catalog.
+    pub async fn of(
+        session: &SqlSession,
+        table: Arc<Table>,
+        retention: &RetentionConfig,
+    ) -> Result<Option<Self>, Failure> {
+        let name = table.name.clone();
         let operation = "inspecting a table for retention cleanup";
-        let Some(table) = Catalog::read_table(session, source, config).await? else {
-            return Ok(None);
-        };
         let column = table
             .resolver
             .current_name(retention.column.as_deref().unwrap_or(CREATED_AT))
@@ -121,6 +135,8 @@ impl CleanedTable {
             None => CleaningMethod::Delete,
         };
         Ok(Some(Self {
+            warning: subscriber_warning(session, &name).await?,
+            unfinished_work: UnfinishedWork::of(&table.shape.columns),
             table,
             keep: retention.keep,
             method,

@@ -209,6 +209,7 @@ impl Cleaning {
             if let Some(partition) = part.partition_to_drop
                 && !part.sweep.has_skipped_blocks
                 && part.found.needed.iter().all(|rows| *rows == 0)
+                && part.found.unfinished == 0
                 && part.found.with_other_status + part.found.unaccounted + part.found.uncompared
                     == 0
             {
@@ -350,6 +351,7 @@ impl Cleaning {
             unprocessed,
             needed,
             with_other_status,
+            unfinished,
             unaccounted,
             rejected,
             rejection,
@@ -390,6 +392,12 @@ impl Cleaning {
                 fix: other_status.fix(self.source.mode),
                 reason: HoldReason::OtherStatus,
             });
+        }
+
+        if *unfinished > 0
+            && let Some(work) = &self.table.unfinished_work
+        {
+            self.report.held_back.push(work.explain_held_rows(*unfinished));
         }
 
         if *unaccounted > 0 {

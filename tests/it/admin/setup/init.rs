@@ -248,7 +248,8 @@ async fn init_and_check_describe_the_tables_again_only_after_a_change(server: Se
     let database = Database::create_on(&postgres.cluster(), "described").await;
     database.create_outbox().await;
     database.sql().run("CREATE EXTENSION pg_stat_statements").await;
-    let settings = stdout_settings(&database);
+    let table = json!({"table": "public.outbox", "retention": {"keep": "1d"}});
+    let settings = stdout_settings(&database).with("source.postgres.tables", json!([table]));
     let descriptions_since_last_call = async || {
         let count =
             "SELECT sum(calls) FROM pg_stat_statements WHERE query ~ '^SELECT to_json.described'";
