@@ -41,11 +41,12 @@ pub async fn insert(
         return Ok(());
     }
     let rows = batches.iter().map(values_row_sql).collect::<Result<Vec<_>, _>>()?;
+    // The schema is looked up in a subquery. With a join, the planner may visit every tenant's table of that name.
     let sql = format!(
         "{LOCAL_COMMIT}
          INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, oldest_created, newest_created, settled_from, outcomes, details, keys)
-         SELECT {}, coalesce((SELECT class.oid::bigint FROM pg_class AS class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-                              WHERE nspname = given.schema::name AND relname = given.name::name), 0),
+         SELECT {}, coalesce((SELECT oid::bigint FROM pg_class WHERE relname = given.name::name
+                              AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = given.schema::name)), 0),
                 qualified, oldest::timestamptz, newest::timestamptz, settled::timestamptz,
                 decode(outcomes, 'base64'), decode(details, 'base64'), decode(keys, 'base64')
          FROM (VALUES {}) AS given (schema, name, qualified, oldest, newest, settled, outcomes, details, keys)",

@@ -14,13 +14,14 @@
 use serde_json::json;
 
 use super::{COLUMNS_WITHOUT_ID, Outbox, delivered_payloads, insert_row_sql};
-use crate::support::{Relay, Server, skip_parked};
+use crate::support::{Database, PrivatePostgres, Relay, Server, skip_parked, wait_until};
 
 on_postgres!(
     a_reused_id_is_told_apart_by_the_retention_column,
     a_reused_id_is_traced_without_a_time_column,
     receipts_and_resends_apply_only_to_their_own_table,
     a_deleted_row_is_found_by_any_spelling_of_its_id,
+    a_receipt_finds_its_table_without_visiting_the_other_tenants,
 );
 
 /// Delivers event 1 and skips event 2, then truncates the table and reuses both IDs.
@@ -121,4 +122,49 @@ async fn a_deleted_row_is_found_by_any_spelling_of_its_id(server: Server) {
     for id in [id.to_owned(), id.replace('-', "")] {
         assert_eq!(outbox.command_json(&format!("trace {id}"))["events"][0]["state"], "delivered");
     }
+}
+
+async fn a_receipt_finds_its_table_without_visiting_the_other_tenants(server: Server) {
+    const TENANTS: u32 = 300;
+
+    let preload = [("shared_preload_libraries", "pg_stat_statements")];
+    let postgres = PrivatePostgres::start(server, &preload).await;
+    let database = Database::create_on(&postgres.cluster(), "tenants").await;
+    let mut outbox =
+        Outbox::create_in(database, /* extra_columns */ "", /* table_options */ "").await;
+    // Among many other tables, the planner expects a table's name to be nearly unique.
+    for tenant in 1..=TENANTS {
+        let others = (1..=20).map(|n| format!("CREATE TABLE t{tenant}.other_{tenant}_{n} ();"));
+        let others = String::from_iter(others);
+        outbox
+            .run_sql(&format!(
+                "CREATE SCHEMA t{tenant}; CREATE TABLE t{tenant}.outbox (LIKE outbox INCLUDING ALL); {others}"
+            ))
+            .await;
+    }
+    outbox.run_sql("CREATE EXTENSION pg_stat_statements; ANALYZE").await;
+    outbox.set_source_option("tables", json!(["t1.outbox", "t2.outbox"]));
+    outbox.init().await;
+    let _relay = Relay::streaming(&outbox.settings).await;
+
+    // With the receipts of two tables in one statement, the planner does not know which name it will look for. The first write also
+    // loads the server's caches, so only the second is measured.
+    let buffers_of_receipts = async |id| {
+        outbox.run_sql("SELECT pg_stat_statements_reset()").await;
+        let inserts =
+            ["t1.outbox", "t2.outbox"].map(|table| insert_row_sql(table, id, "order", "a"));
+        outbox.run_sql(&inserts.join("; ")).await;
+        let buffers = "SELECT sum(shared_blks_hit + shared_blks_read) FROM pg_stat_statements
+                       WHERE query ~ '^INSERT INTO pgoutbox.receipts' HAVING sum(rows) = 2";
+        let buffers =
+            wait_until("the receipt", async || outbox.database.sql().value(buffers).await).await;
+        buffers.parse::<u32>().unwrap()
+    };
+    buffers_of_receipts(1).await;
+    let buffers = buffers_of_receipts(2).await;
+    assert!(buffers < TENANTS / 2, "{buffers} buffers");
+
+    let is_own_table =
+        "SELECT bool_and(table_oid = table_name::regclass::oid::bigint) FROM pgoutbox.receipts";
+    assert_eq!(outbox.database.sql().value(is_own_table).await.unwrap(), "t");
 }
