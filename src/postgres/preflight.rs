@@ -87,6 +87,8 @@ pub struct Preflight {
     pub restrictions: Vec<Finding>,
     /// The slot, if one is configured and exists.
     pub slot: Option<SlotInfo>,
+    /// Whether an interrupted `init` has created the slot, and has not stored the relay's state.
+    pub is_slot_left_by_init: bool,
     /// The relay's stored state with the descriptions of its tables. `None` if there is no readable state.
     pub view: Option<RelayView>,
     /// The shards of the relay's set.
@@ -121,6 +123,12 @@ impl Preflight {
             _ => Ok(()),
         };
         self.first_error().map_or(loaded, Err)
+    }
+
+    /// Whether pgoutbox created the slot, as opposed to another client.
+    pub fn is_own_slot(&self) -> bool {
+        self.is_slot_left_by_init
+            || self.view.as_ref().is_some_and(|it| it.stored.has_created_slot())
     }
 
     /// Whether the relay belongs to a set that `reshard` has not started yet.

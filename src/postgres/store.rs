@@ -12,6 +12,7 @@
 //! | `owner`, `own_transactions` | The current session's handle for writing the state, and the IDs of the transactions that did so |
 //! | `lease`, `process` | The time-limited right to poll, and the process that has it |
 //! | `decision`, `deployment` | Whether a relay may start with its slot and state, and whether a trial may use them |
+//! | `created_slot` | Which slot an interrupted `init` has created |
 //! | `parked`, `receipts`, `worker` | Parked events, receipts, and the task that writes both |
 //! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
@@ -39,6 +40,7 @@ pub mod incomplete;
 pub mod pause;
 mod orphans;
 mod write;
+pub mod created_slot;
 mod own_transactions;
 mod owner;
 mod view;

@@ -142,7 +142,7 @@ impl Postgres {
             check_interval: config.monitor.interval,
             format,
             // This is the WAL budget: the slot lag above which waiting events are parked.
-            budget: SlotBudget::new(config, report.view.as_ref().map(|it| &it.stored)),
+            budget: SlotBudget::new(config, report.is_own_slot()),
             drain,
         };
 
@@ -333,8 +333,10 @@ async fn record_slot_and_timeline(
         None => {
             // The state may be missing because `reshard` has retired this shard since the preflight checks. It must not be recreated then.
             shards::verify_member(session, source).await?;
-            info!(slot, %position, "adopting a slot that pgoutbox did not create");
-            let is_own_slot = false;
+            let is_own_slot = report.is_own_slot();
+            if !is_own_slot {
+                info!(slot, %position, "adopting a slot that pgoutbox did not create");
+            }
             store::create_relay(session, slot, position, is_own_slot).await?;
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),

@@ -74,7 +74,7 @@ impl TableMonitor {
             return Ok((Vec::new(), None));
         };
 
-        self.budget = Some(SlotBudget::new(config, Some(&stored)));
+        self.budget = Some(SlotBudget::new(config, stored.has_created_slot()));
         self.read_resend(session, slot).await;
         self.read_receipts(session, &stored).await;
         self.incomplete_keys =

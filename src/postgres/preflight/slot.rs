@@ -37,7 +37,8 @@ pub async fn check(
     name: &str,
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
-    let Preflight { findings, slot, view, decision, recovers_slot, .. } = preflight;
+    let Preflight { findings, slot, view, decision, recovers_slot, is_slot_left_by_init, .. } =
+        preflight;
     *slot = slot::describe(context.session, name).await?;
     let state_table_error = match StateFormat::read(context.session, name).await? {
         // The oldest format records only that the slot existed. The relay can stream with it, but not park events or run retention.
@@ -100,8 +101,13 @@ pub async fn check(
         (None, Some(slot)) if !matches!(decision, Some(Decision::RunFromTables)) => {
             findings.push(slot_status_finding(&context.config.name, name, slot));
             if matches!(decision, Some(Decision::Adopt)) {
-                let message =
-                    "has no relay state, so it was created outside pgoutbox; `run` adopts it";
+                *is_slot_left_by_init =
+                    store::created_slot::is_recorded(session, name, Some(slot)).await?;
+                let message = if *is_slot_left_by_init {
+                    "has no relay state, because the `init` that created it did not finish; `run` adds that state"
+                } else {
+                    "has no relay state, so it was created outside pgoutbox; `run` adopts it"
+                };
                 let finding = Finding::warning(format!("slot `{name}`"), message);
                 findings.push(finding.fix(format!("`{INIT}`")));
             }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, interval_at};
+use tokio::time::{Instant, interval_at, sleep};
 
 use self::waited_for::{SlotCreationBlocker, creation_timeout_failure, find_and_log_blockers};
 use super::Connection;
@@ -70,6 +70,12 @@ const FAILOVER_VERSION: i32 = 170_000;
 const PID_AND_VERSION_SQL: &str = "\
 SELECT pg_backend_pid(),
        current_setting('server_version_num')::integer";
+
+/// Makes a waiting backend notice that its client is gone, so that an interrupted creation leaves no slot that retains WAL.
+const CHECK_CLIENT_SQL: &str = "SET client_connection_check_interval = '1s'";
+
+/// How often [`wait_until_created`] looks at the slot.
+const CREATION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const WAL_ALIGNMENT_BYTES: u64 = 8;
 /// How far an ordinary tag lies before the aligned position.
@@ -137,6 +143,15 @@ impl SlotInfo {
         self.is_here && self.plugin.as_deref() == Some(PLUGIN)
     }
 
+    /// Returns the backend that is still creating this logical slot, which has no position until then.
+    fn creator(&self) -> Option<&Holder> {
+        if self.is_local_pgoutput() && self.confirmed_flush_lsn.is_none() {
+            self.holder.as_ref()
+        } else {
+            None
+        }
+    }
+
     /// Whether the WAL it needs is gone, or it was invalidated for another reason.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost") || self.invalidation_reason.is_some()
@@ -189,11 +204,14 @@ pub fn create_sql(name: &str, server_version: i32) -> String {
 /// The server waits for open transactions in any database. Meanwhile, they are looked up on `watcher`, a second SQL
 /// session, and logged. After `timeout`, the server cancels the creation and leaves no slot, and the failure names the
 /// blocking transaction. `session` is consumed, because its timeouts are changed.
+///
+/// `record_sql` runs after the creation, in the same request and transaction, so it needs no further message from this process.
 pub async fn create(
     session: SqlSession,
     watcher: &SqlSession,
     name: &str,
     timeout: Duration,
+    record_sql: Option<&str>,
 ) -> Result<CreatedSlot, Failure> {
     let error_context = format!("creating slot `{name}`");
     let backend = session.query_one(&error_context, PID_AND_VERSION_SQL, &[]).await?;
@@ -206,8 +224,11 @@ pub async fn create(
     let limits = Limits::INHERITED.with_statement(nonzero_timeout).with_lock(Duration::ZERO);
     session.set_limits(&error_context, limits).await?;
 
-    let sql = create_sql(name, version);
-    let mut creating = pin!(session.query_one(&error_context, &sql, &[]));
+    // A server on Windows rejects this setting, and then finishes the slot of an interrupted client.
+    drop(session.batch(&error_context, CHECK_CLIENT_SQL).await);
+
+    let sql = format!("{}; {}", create_sql(name, version), record_sql.unwrap_or_default());
+    let mut creating = pin!(session.query_text_rows(&error_context, Limits::INHERITED, &sql));
     let mut log_timer = interval_at(Instant::now() + BLOCKER_LOG_INTERVAL, BLOCKER_LOG_INTERVAL);
     let mut blockers: Vec<SlotCreationBlocker> = Vec::new();
     let outcome = loop {
@@ -226,16 +247,45 @@ pub async fn create(
     };
 
     match outcome {
-        Ok(row) => Ok(CreatedSlot {
-            position: row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO),
-            failover: version >= FAILOVER_VERSION,
-        }),
+        Ok(rows) => {
+            let position =
+                rows.first().and_then(|row| row.get(0)).and_then(|text| text.parse().ok());
+            Ok(CreatedSlot {
+                position: position.unwrap_or(Lsn::ZERO),
+                failover: version >= FAILOVER_VERSION,
+            })
+        }
         Err(failure) if failure.is(SqlState::QUERY_CANCELED) => {
             // The server answers this only after it has removed the half-created slot.
             session.batch(&error_context, "SELECT 1").await?;
             Err(creation_timeout_failure(name, timeout, blockers.first()))
         }
         Err(failure) => Err(failure),
+    }
+}
+
+/// Waits while another backend is creating the slot `name`, and logs the transactions that block it. Afterwards, the slot either
+/// has a position or does not exist.
+pub async fn wait_until_created(
+    session: &SqlSession,
+    name: &str,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    let mut logged_at = began;
+    loop {
+        let slot = describe(session, name).await?;
+        let Some(creator) = slot.as_ref().and_then(SlotInfo::creator) else { return Ok(()) };
+        if logged_at.elapsed() >= BLOCKER_LOG_INTERVAL {
+            find_and_log_blockers(session, name, creator.pid).await;
+            logged_at = Instant::now();
+        }
+        if began.elapsed() >= timeout {
+            let message = format!("slot `{name}` is still being created by {creator}");
+            return Err(Failure::transient(message)
+                .fix("end the open transactions that it waits for, and try again"));
+        }
+        sleep(CREATION_POLL_INTERVAL).await;
     }
 }
 

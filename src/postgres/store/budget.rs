@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::walsender::WalsenderProbe;
-use crate::postgres::store::{RelayView, StoredState};
+use crate::postgres::store::RelayView;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::source::RetainedLog;
@@ -34,13 +34,11 @@ pub struct SlotBudget {
 }
 
 impl SlotBudget {
-    /// `stored` is the relay's state, if it has one. An *adopted* slot, which another client such as Debezium created, gets no automatic
-    /// budget. Parking advances the slot past undelivered events, which that client would miss if the user went back to it.
-    pub fn new(config: &Config<PostgresConfig>, stored: Option<&StoredState>) -> Self {
-        // The state has a creation time only if the relay created the slot.
-        let is_adopted = stored.is_none_or(|it| it.row.created_at.is_none());
+    /// An *adopted* slot, which another client such as Debezium created, gets no automatic budget.
+    /// Parking advances the slot past undelivered events, which that client would miss if the user went back to it.
+    pub fn new(config: &Config<PostgresConfig>, is_own_slot: bool) -> Self {
         let setting = match config.source.wal_budget {
-            WalBudget::Auto if is_adopted => WalBudget::Off,
+            WalBudget::Auto if !is_own_slot => WalBudget::Off,
             setting => setting,
         };
         let volume_size = match config.monitor.wal_volume {
@@ -101,7 +99,8 @@ pub async fn is_exceeded(
         view.as_ref().and_then(|view| view.slot.as_ref()).filter(|slot| slot.holder.is_none());
     let Some(confirmed) = slot.and_then(|it| it.confirmed_flush_lsn) else { return Ok(false) };
 
-    let budget = SlotBudget::new(config, view.as_ref().map(|view| &view.stored));
+    let is_own_slot = view.is_some_and(|view| view.stored.has_created_slot());
+    let budget = SlotBudget::new(config, is_own_slot);
     // The probe can also inspect a walsender, but only the end of the WAL and `max_slot_wal_keep_size` are needed here.
     let no_application_name = "";
     let no_walsender_pid = None;

@@ -141,8 +141,7 @@ impl SkipNotice {
         let every_row = "true";
         let rows: Vec<_> =
             catalog.tables.values().map(|it| SkippedRows::existing(it, every_row)).collect();
-        let reason =
-            " unless the slot still holds them, because it is adopted without `--existing send`";
+        let reason = " unless the slot still holds them, because the relay starts at an existing slot without `--existing send`";
         Self::count(session, source, catalog, &rows, reason).await
     }
 }

@@ -132,6 +132,11 @@ impl StoredState {
             .collect()
     }
 
+    /// Whether pgoutbox created the relay's slot, as opposed to adopting another client's.
+    pub fn has_created_slot(&self) -> bool {
+        self.row.created_at.is_some()
+    }
+
     /// Returns the content of the state row, unless a format 1 release has run since it was written. Such a release raises
     /// the first row's epoch, but not the copy of the epoch in the checkpoint.
     pub fn current_state(&self) -> Option<&State> {

@@ -110,8 +110,8 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Removes a slot that `drop` has kept, and returns whether it still held events.
 ///
-/// If `init` is interrupted between creating the slot and storing the relay's state, the next `init`
-/// *adopts* the slot: it uses it, but records that another client created it. `drop` keeps such a slot, with its events,
+/// If a slot has neither relay state nor a record that `init` created it, as after an earlier release's interrupted `init`, the next
+/// `init` *adopts* the slot: it uses it, but records that another client created it. `drop` keeps such a slot, with its events,
 /// unless `--slot` names it.
 fn drop_adopted_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
     let mut held_events = false;

@@ -20,6 +20,7 @@ mod drop;
 mod leftovers;
 mod mistakes;
 mod init;
+mod interrupted_init;
 mod publication;
 mod migration;
 mod quoting;

@@ -22,7 +22,7 @@ use crate::postgres::store::receipts::current_receipt_horizon;
 use crate::postgres::store::state::{Deployment, Membership, Source, State};
 use crate::postgres::store::{
     self, Decision, RelayView, SkipNotice, StateFormat, StateTransaction, StoredState,
-    UnprocessedRows, relays,
+    UnprocessedRows, created_slot, relays,
 };
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::advice::{INIT, RECOVER};
@@ -36,9 +36,13 @@ pub(super) enum StartingPoint {
     Tables,
     /// The relay streams from a slot that `init` has created at this position.
     NewSlot(Lsn),
-    /// The relay streams from another client's slot, which has this confirmed position. The slot's backlog is unknown, so no
+    /// The relay streams from a slot that existed already, from its confirmed `position`. The slot's backlog is unknown, so no
     /// row counts as processed until that has been streamed.
-    AdoptedSlot(Lsn),
+    ExistingSlot {
+        position: Lsn,
+        /// Whether an earlier `init` created the slot. Otherwise it is another client's, which the relay *adopts*.
+        is_own: bool,
+    },
 }
 
 impl Init<'_> {
@@ -180,6 +184,10 @@ impl Init<'_> {
     /// with the slot and state that exist.
     pub(super) async fn ensure_slot(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
+        if StoredState::read(session, name).await?.is_none() {
+            // An interrupted or concurrent `init` may still be creating the slot.
+            slot::wait_until_created(session, name, self.options.timeout).await?;
+        }
         let existing_slot = slot::describe(session, name).await?;
         let view = self.context.view().await?;
         if view.is_none() {
@@ -209,9 +217,18 @@ impl Init<'_> {
                     Some(true) => self.decide_existing_rows().await?,
                     _ => ExistingRows::for_adopted_slot(self.context.catalog().await?),
                 };
-                self.create_state(name, &existing, StartingPoint::AdoptedSlot(confirmed_position))
-                    .await?;
-                self.report("adopted", &format!("slot {name}"))
+                let is_own =
+                    created_slot::is_recorded(session, name, existing_slot.as_ref()).await?;
+                let start = StartingPoint::ExistingSlot { position: confirmed_position, is_own };
+                self.create_state(name, &existing, start).await?;
+                if is_own {
+                    self.report(
+                        "created",
+                        &format!("relay state for slot {name}, which an earlier `init` created"),
+                    )
+                } else {
+                    self.report("adopted", &format!("slot {name}"))
+                }
             }
             _ => self.report("exists", &format!("slot {name}")),
         }
@@ -221,7 +238,8 @@ impl Init<'_> {
     async fn create_wal_relay(&mut self, name: &str) -> Result<(), Failure> {
         let existing = self.decide_existing_rows().await?;
         if !existing.should_backfill {
-            let position = self.create_slot(name).await?;
+            let record_sql = created_slot::record_sql(self.context.session, name).await?;
+            let position = self.create_slot(name, record_sql.as_deref()).await?;
             self.create_state(name, &existing, StartingPoint::NewSlot(position)).await?;
             return self.report("created", &format!("relay state for slot {name}"));
         }
@@ -247,7 +265,8 @@ impl Init<'_> {
             );
         }
 
-        let position = self.create_slot(name).await?;
+        // The stored state already shows that the slot is this relay's.
+        let position = self.create_slot(name, /* record_sql */ None).await?;
         let session = self.context.session;
         let mut transaction = StateTransaction::begin(session, name).await?;
         let RelayView { stored, mut state, catalog, .. } =
@@ -270,21 +289,23 @@ impl Init<'_> {
     }
 
     /// Creates the slot as the administrator, or as the relay's role if only that may manage slots. Returns its position.
-    async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
+    async fn create_slot(&mut self, name: &str, record_sql: Option<&str>) -> Result<Lsn, Failure> {
         let admin = client::connect(self.admin, APPLICATION_NAME).await?;
         let relay =
             connection::open_for_slots(&admin, self.context.settings, APPLICATION_NAME).await?;
-        self.create_slot_on(relay.unwrap_or(admin), name).await
+        self.create_slot_on(relay.unwrap_or(admin), name, record_sql).await
     }
 
-    /// Creates the slot in the SQL session `creator`, and returns its position.
+    /// Creates the slot in the SQL session `creator`, and returns its position. [`slot::create`] explains `record_sql`.
     pub(super) async fn create_slot_on(
         &mut self,
         creator: SqlSession,
         name: &str,
+        record_sql: Option<&str>,
     ) -> Result<Lsn, Failure> {
         let created =
-            slot::create(creator, self.context.session, name, self.options.timeout).await?;
+            slot::create(creator, self.context.session, name, self.options.timeout, record_sql)
+                .await?;
         let failover = if created.failover { ", failover" } else { "" };
         self.report("created", &format!("slot {name} at {}{failover}", created.position))?;
         Ok(created.position)
@@ -302,7 +323,7 @@ impl Init<'_> {
         // `write_state` has already saved the state, so only the COMMIT remains.
         transaction.commit_without_saving().await?;
 
-        if matches!(start, StartingPoint::AdoptedSlot(_)) && !existing.should_backfill {
+        if matches!(start, StartingPoint::ExistingSlot { .. }) && !existing.should_backfill {
             let Context { config, session, .. } = self.context;
             let catalog = self.context.catalog().await?;
             let notice = SkipNotice::of_adopted_slot(session, &config.source, &catalog).await;
@@ -332,10 +353,10 @@ impl Init<'_> {
         // `of` is the number of shards in the set.
         state.registry_mut().shard = membership.filter(|shard| shard.of > 1);
         // The deployment records the relay's sinks, and whether it is a trial.
-        state.registry_mut().deployment = Some(match start {
-            StartingPoint::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
-            StartingPoint::Tables | StartingPoint::NewSlot(_) => Deployment::of(config),
-        });
+        let is_own_slot = !matches!(start, StartingPoint::ExistingSlot { is_own: false, .. });
+        let deployment = Deployment::of(config);
+        state.registry_mut().deployment =
+            Some(if is_own_slot { deployment } else { deployment.on_adopted_slot() });
 
         // `cutoff` is the progress under which exactly the existing rows count as processed, which skips them. For a backfill, the
         // relay starts with empty progress instead.
@@ -343,7 +364,7 @@ impl Init<'_> {
             if existing.should_backfill { Progress::default() } else { existing.cutoff.clone() };
         match start {
             StartingPoint::Tables => state.checkpoint.source = Source::Tables,
-            StartingPoint::NewSlot(position) | StartingPoint::AdoptedSlot(position) => {
+            StartingPoint::NewSlot(position) | StartingPoint::ExistingSlot { position, .. } => {
                 state.checkpoint.position = position;
             }
         }
@@ -356,7 +377,6 @@ impl Init<'_> {
         state.reconcile(source, &catalog);
 
         let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
-        let is_own_slot = !matches!(start, StartingPoint::AdoptedSlot(_));
         let was_created =
             store::create_relay(session, name, state.checkpoint.position, is_own_slot).await?;
         // A concurrent `init` may have been faster.

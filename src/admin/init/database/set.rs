@@ -161,7 +161,7 @@ impl Init<'_> {
         // Create the slot as the administrator, never as the relay's role. The administrator must later drop the old shards' slots,
         // so a missing REPLICATION privilege should cause a failure now, before the handover.
         let creator = connect(self.admin, APPLICATION_NAME).await?;
-        let position = self.create_slot_on(creator, name).await?;
+        let position = self.create_slot_on(creator, name, /* record_sql */ None).await?;
         store::set_timeline(session, name, functions::timeline(session).await?).await?;
         shards::restart_pending(session, source, &catalog, Some(position)).await
     }

@@ -92,8 +92,11 @@ impl DropTarget {
             }));
         }
 
-        target.drops_slot =
-            is_local_pgoutput && (target.has_created_slot() || requested_slot.is_some());
+        let is_left_by_init = !target.has_stored_state
+            && target.state_tables.contains(&"relay")
+            && store::created_slot::is_recorded(session, &name, Some(slot)).await?;
+        let is_own_slot = target.has_created_slot() || is_left_by_init;
+        target.drops_slot = is_local_pgoutput && (is_own_slot || requested_slot.is_some());
         Ok(target)
     }
 

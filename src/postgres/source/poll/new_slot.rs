@@ -139,6 +139,7 @@ async fn try_create(
             &watcher,
             name,
             ATTEMPT_TIMEOUT,
+            /* record_sql */ None,
         )
         .await?
         .position),
