@@ -4,8 +4,9 @@
 //! each publish with `ACCESS_REFUSED`, as they do if a permission is missing. The sink has two defenses:
 //!
 //! - [`renew_tokens`] runs beside the publishing, and replaces a JSON Web Token before it expires.
-//! - Before the sink reports a missing permission, [`Credentials::has_expired`] tries the secret in a *test login*, on a
-//!   second connection. The sink reconnects only if that fails, so a missing permission does not cost it the connection.
+//! - Before the sink reports a missing permission, it makes sure that the connection's secret is valid. If the token
+//!   [was renewed](Credentials::was_renewed), only a new connection can show that. Otherwise [`Credentials::has_expired`] tries the
+//!   secret in a *test login*, on a second connection, and the sink reconnects only if that fails.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -37,16 +38,31 @@ pub(super) struct Credentials {
     server: AmqpUrl,
     /// The password or token that the broker has last accepted for the connection.
     secret: Mutex<Secret>,
+    /// The password or token with which the connection was opened.
+    login_secret: Secret,
     logged_in_at: Instant,
 }
 
 impl Credentials {
     pub(super) fn new(connector: Connector, server: AmqpUrl, secret: Secret) -> Self {
-        Self { connector, server, secret: Mutex::new(secret), logged_in_at: Instant::now() }
+        let login_secret = secret.clone();
+        Self {
+            connector,
+            server,
+            secret: Mutex::new(secret),
+            login_secret,
+            logged_in_at: Instant::now(),
+        }
     }
 
     pub(super) fn current_secret(&self) -> Secret {
         self.secret.lock().clone()
+    }
+
+    /// Whether the token was replaced since the login. The broker may then still be using the old one: before version 4.2.6, its
+    /// authentication cache confirms a renewal without passing it on.
+    pub(super) fn was_renewed(&self) -> bool {
+        *self.secret.lock() != self.login_secret
     }
 
     /// Whether the broker no longer accepts `secret`. The broker is asked because its clock may differ from ours, and

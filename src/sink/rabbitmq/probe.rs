@@ -55,6 +55,12 @@ pub(super) async fn probe(
         return BrokerEvent::ConnectionLost(Failure::transient(reason).code("connection"));
     }
     if error::is_access_denied(failure) {
+        if broker.credentials.was_renewed() {
+            let reason = format!(
+                "RabbitMQ at `{server}` has denied access after a token renewal, and may still use the old token"
+            );
+            return BrokerEvent::ConnectionLost(Failure::transient(reason).code("connection"));
+        }
         if broker.credentials.has_expired(&secret, &broker.error_context).await {
             let reason = format!("the password or token for RabbitMQ at `{server}` has expired");
             return BrokerEvent::ConnectionLost(Failure::transient(reason).code("connection"));

@@ -61,7 +61,12 @@ impl PrivateRabbit {
     }
 
     /// Starts a node that also accepts OAuth 2 tokens for the audience `rabbitmq`, signed with HS256 under the key ID `k`.
-    pub(crate) async fn start_with_oauth(version: RabbitVersion, signing_key: &[u8]) -> Self {
+    /// `backend_settings` put the OAuth 2 backend into `auth_backends.2`, directly or behind the cache.
+    pub(crate) async fn start_with_oauth(
+        version: RabbitVersion,
+        signing_key: &[u8],
+        backend_settings: &[(&str, &str)],
+    ) -> Self {
         // A channel notices an expired token at its next tick, which by default comes once per minute.
         let advanced = r#"[
             {rabbit, [{channel_tick_interval, 500}]},
@@ -75,11 +80,13 @@ impl PrivateRabbit {
         "#;
         let advanced = advanced.replace("$KEY", &URL_SAFE_NO_PAD.encode(signing_key));
         let files = [
-            ("enabled_plugins", "[rabbitmq_management,rabbitmq_auth_backend_oauth2]."),
+            (
+                "enabled_plugins",
+                "[rabbitmq_management,rabbitmq_auth_backend_oauth2,rabbitmq_auth_backend_cache].",
+            ),
             ("advanced.config", advanced.as_str()),
         ];
-        let settings =
-            [("auth_backends.1", "internal"), ("auth_backends.2", "rabbit_auth_backend_oauth2")];
+        let settings = [&[("auth_backends.1", "internal")], backend_settings].concat();
         Self::start_with_files(version, &settings, &files).await
     }
 

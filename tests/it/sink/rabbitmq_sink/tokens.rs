@@ -18,7 +18,8 @@ use tokio::time::{Instant, interval};
 use super::setup::{self, config, event};
 use crate::sink::driver::SinkDriver;
 use crate::support::{
-    EXCHANGE, PrivateRabbit, QueueKind, Rabbit, RabbitReader, RabbitVersion, wait_until,
+    Database, EXCHANGE, PrivateRabbit, QueueKind, Rabbit, RabbitReader, RabbitVersion, Relay,
+    Server, Settings, wait_until,
 };
 
 const SIGNING_KEY: &[u8] = b"the key that signs the tokens of this test";
@@ -30,7 +31,9 @@ const MAX_RESETS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_expire_under_traffic_without_failing_or_reordering_an_event() {
-    let broker = PrivateRabbit::start_with_oauth(RabbitVersion::Newest, SIGNING_KEY).await;
+    let backend = [("auth_backends.2", "rabbit_auth_backend_oauth2")];
+    let broker =
+        PrivateRabbit::start_with_oauth(RabbitVersion::Newest, SIGNING_KEY, &backend).await;
     let folder = tempfile::tempdir().unwrap();
     let password_file = folder.path().join("password");
     let printed_file = folder.path().join("printed");
@@ -43,6 +46,47 @@ async fn tokens_expire_under_traffic_without_failing_or_reordering_an_event() {
         Box::pin(run_scenario(&broker, file_source, &password_file)),
         Box::pin(run_scenario(&broker, PasswordSource::Command(command), &printed_file)),
     );
+}
+
+/// The cache confirms each renewal, but leaves the connection with its first token.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_that_the_authentication_cache_ignores_causes_a_reconnect() {
+    let backend = [
+        ("auth_backends.2", "cache"),
+        ("auth_cache.cached_backend", "rabbit_auth_backend_oauth2"),
+        ("auth_cache.cache_ttl", "500"),
+    ];
+    let broker =
+        PrivateRabbit::start_with_oauth(RabbitVersion::Newest, SIGNING_KEY, &backend).await;
+    let rabbit = Rabbit::create_on(broker.node(), "cached");
+    rabbit.create_layout(QueueKind::Classic);
+    let database = Database::create(Server::Newest, "cached").await;
+    database.create_outbox().await;
+    let folder = tempfile::tempdir().unwrap();
+    let token_file = folder.path().join("token");
+    let url = broker.node().url("relay", "unused", rabbit.name());
+    let sink = json!({"url": url, "password_command": ["cat", token_file]});
+    let settings = Settings::rabbit(&database, &rabbit).with("sinks.tasks.rabbitmq", sink);
+    Relay::init(&settings, &database.admin_url());
+
+    write_token(&token_file, TOKEN_LIFETIME);
+    let issuer = tokio::spawn(issue_tokens(token_file));
+    let mut relay = Relay::streaming(&settings).await;
+    let logged_in_before = Instant::now();
+    wait_until("the first token to expire", async || {
+        (logged_in_before.elapsed() > TOKEN_LIFETIME + Duration::from_secs(2)).then_some(())
+    })
+    .await;
+
+    database.insert("order", "a", 1).await;
+    let is_counted = |count: &serde_json::Value| count.as_u64() > Some(0);
+    let status = relay
+        .wait_status("an outcome", |it| {
+            is_counted(&it["sinks"][0]["delivered"]) || is_counted(&it["parked"]["events"])
+        })
+        .await;
+    assert_eq!(status["sinks"][0]["delivered"], 1, "{status}");
+    issuer.abort();
 }
 
 /// Runs the test in a virtual host of its own, with a `source` that yields the content of `token_file`.
