@@ -160,7 +160,8 @@ pub mod internals {
     pub mod sink {
 
         pub use crate::sink::{
-            DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Report, Sink, SinkClient,
+            BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Pace, Report, Sink,
+            SinkClient,
         };
         pub use crate::sink::{kafka, rabbitmq};
     }

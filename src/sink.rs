@@ -18,6 +18,7 @@
 //! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per event or batch;
 //! - `mailbox`, the queue that carries a sink's reports to the relay;
 //! - `start`, which starts the configured sinks, either for delivery or only to test them;
+//! - `broker_wait`, which says how long a start waits for the broker;
 //! - `fault`, which compares startup failures, so that a reload can tell a new failure from an existing one;
 //! - `pasted`, a test helper that runs the commands of a fix in a shell, as an operator who pastes them would.
 
@@ -35,6 +36,7 @@ mod nats;
 pub mod amazon;
 pub mod stdout;
 mod fault;
+mod broker_wait;
 pub mod start;
 
 use std::collections::BTreeMap;
@@ -46,6 +48,7 @@ use futures_util::future::BoxFuture;
 
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
+pub use broker_wait::BrokerWait;
 // `MAX_IN_FLIGHT` is the most requests that an idempotent Kafka producer has in flight on one connection.
 pub use kafka::{ClusterIdentity, MAX_IN_FLIGHT};
 pub use mailbox::Mailbox;

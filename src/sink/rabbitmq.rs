@@ -59,7 +59,9 @@ use self::driver::{Driver, StateHandle};
 use self::message::{AmqpMessage, MessageLimits};
 use self::protocol::{BrokerEvent, Command};
 use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
-use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Report, SinkClient};
+use super::{
+    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Report, SinkClient,
+};
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
@@ -104,8 +106,7 @@ pub struct RabbitMqStartOptions<'a> {
     pub queues: &'a [String],
     /// Whether the sink is only being checked. A dry run creates nothing, and fails if a destination is unusable.
     pub is_dry_run: bool,
-    /// Whether the start fails if no server answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
-    pub needs_broker: bool,
+    pub broker_wait: BrokerWait,
     pub mailbox: Mailbox,
     pub metrics: SinkMetrics,
 }
@@ -118,15 +119,15 @@ impl RabbitMqSink {
     ///
     /// | Class | Cause |
     /// |---|---|
-    /// | `Fixable` | With `needs_broker`, the login, the virtual host or the TLS handshake was refused |
+    /// | `Fixable` | With [`BrokerWait::Required`], the login, the virtual host or the TLS handshake was refused |
     /// | `Fixable` | In a dry run, a named exchange is missing, or the user may not create it |
-    /// | `Transient` | With `needs_broker`, no server has answered |
+    /// | `Transient` | With [`BrokerWait::Required`], no server has answered |
     pub async fn start(options: RabbitMqStartOptions<'_>) -> Result<Self, Failure> {
         let RabbitMqStartOptions { config, name, mailbox, metrics, .. } = options;
         let mut connector = Connector::new(config, options.connection_name);
         // A link is a connection (`link.broker`) together with the channel on which it publishes.
-        let link = match connector.connect().await {
-            Err(failure) if options.needs_broker => return Err(failure),
+        let link = match options.broker_wait.attempt(Box::pin(connector.connect())).await {
+            Err(failure) if options.broker_wait.is_required() => return Err(failure),
             connected => connected,
         };
 

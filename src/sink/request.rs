@@ -28,7 +28,9 @@ use tokio::time::timeout;
 
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
-use super::{DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Recoveries, SinkClient};
+use super::{
+    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Recoveries, SinkClient,
+};
 use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::RoutedEvent;
@@ -42,8 +44,7 @@ pub(super) struct SinkContext<'a> {
     pub is_polling: bool,
     /// Whether the sink is started only to test its settings, as by `check`. It then creates and sends nothing.
     pub is_probe: bool,
-    /// Whether the start fails without a connection.
-    pub needs_broker: bool,
+    pub broker_wait: BrokerWait,
     pub mailbox: &'a Mailbox,
     pub metrics: &'a SinkMetrics,
 }
@@ -178,14 +179,14 @@ pub(super) struct RequestSink {
 }
 
 impl RequestSink {
-    /// Tries once to connect, and spawns the driver. If that attempt fails and `needs_broker` is false, the driver retries.
+    /// Tries once to connect, and spawns the driver. If that attempt fails and the broker is not required, the driver retries.
     pub(super) async fn start<C: Connector>(
         connector: C,
         context: SinkContext<'_>,
     ) -> Result<Self, Failure> {
-        let connection = Box::pin(connector.connect()).await;
+        let connection = context.broker_wait.attempt(Box::pin(connector.connect())).await;
         let details = match &connection {
-            Err(failure) if context.needs_broker => return Err(failure.clone()),
+            Err(failure) if context.broker_wait.is_required() => return Err(failure.clone()),
             Ok(connection) if context.is_probe => connection.inspect().await,
             _ => ProbeDetails::default(),
         };

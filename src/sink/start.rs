@@ -13,7 +13,7 @@ use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
 use crate::sink::rabbitmq::{self, RabbitMqSink};
 use crate::sink::request::SinkContext;
-use crate::sink::{Mailbox, ProbeDetails, Sink, SinkClient, http, stdout};
+use crate::sink::{BrokerWait, Mailbox, ProbeDetails, Sink, SinkClient, http, stdout};
 
 /// How long a probed sink may take to stop. This is short, because nothing was sent.
 const PROBE_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,10 +23,8 @@ pub enum StartMode {
     /// The start only tests the settings. It fails unless the broker is reachable, and creates nothing. If it fails because
     /// of one destination, a `Report::Blocked` in the mailbox names that destination.
     Probe,
-    /// The start fails unless the broker is reachable.
-    RequireBroker,
-    /// The start succeeds even if the broker is unavailable, and the sink keeps connecting in the background.
-    ConnectInBackground,
+    /// The sink will deliver events.
+    Deliver(BrokerWait),
 }
 
 /// Starts the sink at `index` of the configuration.
@@ -41,11 +39,14 @@ pub async fn start(
         return Err(Failure::configuration("there is no such sink"));
     };
     let is_probe = mode == StartMode::Probe;
-    let needs_broker = mode != StartMode::ConnectInBackground;
+    let broker_wait = match mode {
+        StartMode::Probe => BrokerWait::Required,
+        StartMode::Deliver(broker_wait) => broker_wait,
+    };
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
     // Only the sinks that build on `request` take this context.
     let context =
-        SinkContext { relay: &config.name, is_polling, is_probe, needs_broker, mailbox, metrics };
+        SinkContext { relay: &config.name, is_polling, is_probe, broker_wait, mailbox, metrics };
     let mailbox = mailbox.clone();
     let metrics = metrics.clone();
 
@@ -67,7 +68,7 @@ pub async fn start(
                 max_event_size: config.source.limits().max_event_size,
                 topics: &literal_destinations(config, index),
                 is_dry_run: is_probe,
-                needs_broker,
+                broker_wait,
                 mailbox,
                 metrics,
             };
@@ -81,7 +82,7 @@ pub async fn start(
                 exchanges: &literal_destinations(config, index),
                 queues: &literal_queues(config, index),
                 is_dry_run: is_probe,
-                needs_broker,
+                broker_wait,
                 mailbox,
                 metrics,
             };

@@ -17,8 +17,8 @@ use crate::primitives::failure::Failure;
 use crate::relay::backend::{Backend, Notice};
 use crate::relay::core::{Dispatch, Pipeline};
 use crate::relay::report::state::{BlockedDestination, RelayStatus, SinkStatus};
-use crate::sink::Mailbox;
 use crate::sink::start::{self, StartMode};
+use crate::sink::{BrokerWait, Mailbox};
 
 impl<B: Backend> Relay<B> {
     /// Tests the backend, each sink that is not paused, and the schemas before a reload.
@@ -52,7 +52,7 @@ impl<B: Backend> Relay<B> {
     /// A paused sink is also started now. It was not probed, so only this start can reveal settings that its client rejects.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
         if self.config.sinks.len() > 1 || self.has_paused_sink() {
-            self.start_sinks(StartMode::ConnectInBackground).await?;
+            self.start_sinks(BrokerWait::FirstAttempt).await?;
         }
         Ok(())
     }
@@ -139,9 +139,9 @@ impl<B: Backend> Relay<B> {
         };
         let has_single_sink = self.config.sinks.len() == 1;
         let needs_broker = has_single_sink && startup_failure.is_none() && !self.has_paused_sink();
-        let mode =
-            if needs_broker { StartMode::RequireBroker } else { StartMode::ConnectInBackground };
-        self.start_sinks(mode).await?;
+        let broker_wait =
+            if needs_broker { BrokerWait::Required } else { BrokerWait::FirstAttempt };
+        self.start_sinks(broker_wait).await?;
 
         let retry_jitter_seed = rand::random();
         let mut dispatch =
@@ -178,7 +178,9 @@ impl<B: Backend> Relay<B> {
     }
 
     /// Starts the sinks that are not running yet, in the order of the configuration, and stops at the first failure.
-    async fn start_sinks(&mut self, mode: StartMode) -> Result<(), Failure> {
+    /// `broker_wait` applies to the sinks that are not paused.
+    async fn start_sinks(&mut self, broker_wait: BrokerWait) -> Result<(), Failure> {
+        let paused = self.pause_channel.paused_names(&self.config.sinks);
         for (index, (name, _)) in
             self.config.sinks.iter().enumerate().skip(self.started_sinks.len())
         {
@@ -186,6 +188,9 @@ impl<B: Backend> Relay<B> {
             let mailbox = Mailbox::new(Arc::clone(&self.sink_reports));
             let metrics = self.metrics.sink(name).cloned();
             let metrics = metrics.ok_or_else(|| Failure::configuration("a sink has no metrics"))?;
+            // A paused broker is often down, and must not delay the other sinks.
+            let broker_wait = if paused.contains(name) { BrokerWait::Brief } else { broker_wait };
+            let mode = StartMode::Deliver(broker_wait);
             let sink = start::start(&self.config, index, &mailbox, &metrics, mode).await;
             self.sink_failure = sink.as_ref().err().cloned();
             let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;

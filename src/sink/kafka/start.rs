@@ -32,7 +32,7 @@ use super::{KafkaSink, expiry_reader, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::metrics::SinkMetrics;
-use crate::sink::{Mailbox, Pace, Report};
+use crate::sink::{BrokerWait, Mailbox, Pace, Report};
 
 /// How long brokers may take to answer for the first time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,8 +65,7 @@ pub struct KafkaStartOptions<'a> {
     pub topics: &'a [String],
     /// Whether this is a dry run. It tolerates a missing topic if the relay or the brokers would create it.
     pub is_dry_run: bool,
-    /// Whether the start fails if no broker answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
-    pub needs_broker: bool,
+    pub broker_wait: BrokerWait,
     /// Carries the sink's reports, such as acknowledgements, to the relay.
     pub mailbox: Mailbox,
     pub metrics: SinkMetrics,
@@ -80,9 +79,9 @@ impl KafkaSink {
     /// | Class | Cause |
     /// |---|---|
     /// | `Configuration` | A property is invalid |
-    /// | `Fixable` | With `needs_broker`, authentication or the TLS handshake has failed |
+    /// | `Fixable` | With [`BrokerWait::Required`], authentication or the TLS handshake has failed |
     /// | `Fixable` | In a dry run, a named topic is missing, or the user may not use or create it |
-    /// | `Transient` | With `needs_broker`, no broker has answered |
+    /// | `Transient` | With [`BrokerWait::Required`], no broker has answered |
     pub async fn start(options: KafkaStartOptions<'_>) -> Result<Self, Failure> {
         // If the relay creates topics, the brokers must not create them first with their own defaults.
         let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
@@ -125,10 +124,10 @@ impl KafkaSink {
         let shared_for_task = Arc::clone(&shared);
         let topics = options.topics.to_vec();
         let is_dry_run = options.is_dry_run;
-        let needs_broker = options.needs_broker;
+        let broker_wait = options.broker_wait;
         let min_producers = options.config.min_producers;
         let connect =
-            move || connect(&shared_for_task, &topics, is_dry_run, needs_broker, min_producers);
+            move || connect(&shared_for_task, &topics, is_dry_run, broker_wait, min_producers);
         let connected = tokio::task::spawn_blocking(connect).await;
         let producers = connected
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
@@ -177,10 +176,10 @@ fn connect(
     shared: &Arc<Shared>,
     topics: &[String],
     is_dry_run: bool,
-    needs_broker: bool,
+    broker_wait: BrokerWait,
     min_producers: usize,
 ) -> Result<Producers, Failure> {
-    let producers = connect_first_producer(shared, needs_broker)?;
+    let producers = connect_first_producer(shared, broker_wait)?;
     if !is_dry_run {
         for name in topics {
             // Register the topic now, so that the driver fetches its metadata before its first event arrives.
@@ -217,17 +216,20 @@ fn connect(
     Ok(producers)
 }
 
-/// Creates one producer, and waits for a broker to answer it. The lack of an answer is an error only with `needs_broker`.
-fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Producers, Failure> {
+/// Creates one producer, and waits for a broker to answer it.
+fn connect_first_producer(
+    shared: &Arc<Shared>,
+    broker_wait: BrokerWait,
+) -> Result<Producers, Failure> {
     let producer_count = 1;
-    let deadline = Instant::now() + CONNECT_TIMEOUT;
+    let deadline = Instant::now() + broker_wait.limit().unwrap_or(CONNECT_TIMEOUT);
     loop {
         let producers = Producers::new(shared, producer_count, Pace::SlowStart)?;
         let Err(failure) = wait_for_brokers(shared, &producers, deadline) else {
             return Ok(producers);
         };
         if !is_deferred_login(&failure) {
-            return if needs_broker { Err(failure) } else { Ok(producers) };
+            return if broker_wait.is_required() { Err(failure) } else { Ok(producers) };
         }
 
         // Close the client during the backoff, because it would otherwise reconnect within about 100 ms.
@@ -240,7 +242,7 @@ fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Pr
         // Give up if the next attempt would have no more than another `LOGIN_BACKOFF` before the deadline. It could time
         // out, and the operator would then see that timeout instead of the refused login.
         if retry_at + LOGIN_BACKOFF >= deadline {
-            return if needs_broker {
+            return if broker_wait.is_required() {
                 Err(failure)
             } else {
                 Producers::new(shared, producer_count, Pace::SlowStart)

@@ -212,7 +212,7 @@ impl Fixture {
             relay: "relay",
             is_polling: false,
             is_probe: false,
-            needs_broker: true,
+            broker_wait: BrokerWait::Required,
             mailbox: &mailbox,
             metrics: metrics.sink("sink").unwrap(),
         };

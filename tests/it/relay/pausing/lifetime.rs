@@ -1,6 +1,10 @@
 //! Tests that a pause survives takeovers, restarts, reloads and resharding, and ends when it expires or the database loses it.
 
+use std::net::TcpListener;
+use std::time::Duration;
+
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{Fixture, http_sink, is_firing, wait_received};
 use crate::support::{
@@ -10,6 +14,7 @@ use crate::support::{
 on_postgres!(
     a_pause_survives_kills_and_takeovers_while_kafka_continues,
     a_relay_starts_paused_and_ready_while_the_paused_broker_is_down,
+    a_start_does_not_wait_for_paused_brokers_that_never_answer,
     a_pause_covers_new_and_stopped_shards,
     reshard_finishes_after_the_resume_that_it_prints,
     a_renamed_sink_stays_paused,
@@ -78,6 +83,45 @@ async fn a_relay_starts_paused_and_ready_while_the_paused_broker_is_down(server:
         })
         .await;
     }
+}
+
+async fn a_start_does_not_wait_for_paused_brokers_that_never_answer(server: Server) {
+    const SINKS_PER_KIND: u32 = 3;
+    /// How long the start would take if the sinks of even one kind waited for their timeout of 10 s.
+    const CONNECT_TIMEOUTS: Duration = Duration::from_secs(10).saturating_mul(SINKS_PER_KIND);
+
+    let mut fixture = Fixture::new(server).await;
+    fixture.init();
+    // The kernel accepts connections to this listener, and nobody reads them.
+    let silent_broker = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent_broker.local_addr().unwrap();
+    let kinds = [
+        ("kafka", json!({"brokers": [address]}), "topic"),
+        ("rabbitmq", json!({"url": format!("amqp://{address}")}), "exchange"),
+        ("nats", json!({"servers": format!("nats://{address}")}), "subject"),
+    ];
+    let mut routes = vec![
+        json!({"match": {"aggregate_type": "invoice"}, "sink": "billing"}),
+        json!({"match": {"aggregate_type": "order"}, "sink": "shipping"}),
+    ];
+    for (kind, settings, destination_key) in kinds {
+        for number in 1..=SINKS_PER_KIND {
+            let name = format!("{kind}{number}");
+            fixture.configure(&format!("sinks.{name}"), json!({kind: settings}));
+            routes.push(
+                json!({"match": {"aggregate_type": name}, "sink": name, destination_key: "events"}),
+            );
+        }
+    }
+    fixture.configure("routes", routes);
+    fixture.run("pgoutbox pause");
+    fixture.run("pgoutbox resume --sink shipping");
+    fixture.database.insert("order", "a", 1).await;
+
+    let started = Instant::now();
+    let _relay = Relay::start(&fixture.settings);
+    wait_received(&fixture.shipping, &[1]).await;
+    assert!(started.elapsed() < CONNECT_TIMEOUTS, "{:?}", started.elapsed());
 }
 
 async fn a_pause_covers_new_and_stopped_shards(server: Server) {

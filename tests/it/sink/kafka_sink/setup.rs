@@ -8,6 +8,7 @@ use std::sync::Arc;
 use pgoutbox::internals::config::KafkaConfig;
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
+use pgoutbox::internals::sink::BrokerWait;
 use pgoutbox::internals::sink::kafka::{KafkaSink, KafkaStartOptions};
 
 use super::broker::{Broker, Topic};
@@ -51,7 +52,7 @@ async fn start_driver(
             topics,
             is_dry_run: is_probe,
             // The start fails if no broker answers.
-            needs_broker: true,
+            broker_wait: BrokerWait::Required,
             mailbox,
             metrics,
         })

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use pgoutbox::internals::config::{AmqpUrl, RabbitMqConfig, Sasl, TlsFiles};
 use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::routing::{Destination, RoutedEvent};
+use pgoutbox::internals::sink::BrokerWait;
 use pgoutbox::internals::sink::rabbitmq::{RabbitMqSink, RabbitMqStartOptions};
 
 use crate::sink::driver::{Policy, SinkDriver, routed_event};
@@ -67,7 +68,7 @@ async fn start_driver(
             queues: &[],
             is_dry_run: is_probe,
             // The start fails if no server answers.
-            needs_broker: true,
+            broker_wait: BrokerWait::Required,
             mailbox,
             metrics,
         }))
