@@ -185,7 +185,7 @@ impl Connection {
             let sent = Instant::now();
             self.query("measure the round-trip time", "")?;
             shortest = shortest.min(sent.elapsed());
-            // The exact time matters only for a *nearby* server, which answers within `MAX_NEARBY_ROUND_TRIP`. If two samples both take
+            // The exact time matters only for a server that is not far beyond `MAX_NEARBY_ROUND_TRIP`. If two samples both take
             // over 20 times as long, more samples would only delay the start.
             let is_clearly_distant = shortest > MAX_NEARBY_ROUND_TRIP * 20;
             if ping > 0 && is_clearly_distant {

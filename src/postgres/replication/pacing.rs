@@ -31,10 +31,8 @@ const TARGET_BYTES_PER_PAUSE: usize = 900 * 1024;
 /// A server is *nearby* up to this round-trip time. The window must hold one round trip's worth of data, so a more distant server
 /// needs a window that is too large to fill regularly.
 pub(super) const MAX_NEARBY_ROUND_TRIP: Duration = Duration::from_micros(500);
-/// The throughput that the window must allow. A walsender sends less than half of this.
-const WINDOW_BYTES_PER_MICROSECOND: usize = 400;
 /// The smallest window to use. It is well above [`SHORT_READ_BYTES`], or even a read of a full window could count as short.
-const MIN_WINDOW_BYTES: usize = 96 * 1024;
+pub(super) const MIN_WINDOW_BYTES: usize = 96 * 1024;
 /// The TCP maximum segment size to request, in place of loopback's default of 64 KiB.
 ///
 /// A sender whose segment does not fit into the rest of the window waits for a larger window, and a receiver announces
@@ -83,7 +81,7 @@ impl Pacer {
         Self { mode: PacingMode::Immediate, short_reads: 0, short_pause, fill: None }
     }
 
-    /// Enables the filling strategy. The socket must already have the [`receive_buffer`] size for this round-trip time.
+    /// Enables the filling strategy. The socket must already have the [buffer size](super::receive_buffer) for this round-trip time.
     pub(super) fn enable_window_filling(&mut self, round_trip: Duration) {
         self.fill = Some(WindowFill {
             round_trip,
@@ -152,13 +150,6 @@ impl WindowFill {
     }
 }
 
-/// Returns the size in bytes for the socket's receive buffer, or `None` for a distant server, where the kernel chooses it.
-pub(super) fn receive_buffer(round_trip: Duration) -> Option<usize> {
-    (round_trip <= MAX_NEARBY_ROUND_TRIP).then(|| {
-        (round_trip.subsec_micros() as usize * WINDOW_BYTES_PER_MICROSECOND).max(MIN_WINDOW_BYTES)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -211,14 +202,5 @@ mod tests {
     fn a_server_with_a_small_send_buffer_is_not_throttled() {
         // With a send buffer of 64 KiB, the throughput still almost reaches `OPEN_WINDOW_RATE`.
         assert!(simulated_throughput(64 << 10) >= 28, "{}", simulated_throughput(64 << 10));
-    }
-
-    #[test]
-    fn the_window_grows_with_the_round_trip_and_is_unlimited_for_a_distant_server() {
-        let buffers = [20, 400, 1000].map(|micros| receive_buffer(Duration::from_micros(micros)));
-        assert_eq!(
-            buffers,
-            [Some(MIN_WINDOW_BYTES), Some(400 * WINDOW_BYTES_PER_MICROSECOND), None]
-        );
     }
 }

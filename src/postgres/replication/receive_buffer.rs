@@ -1,15 +1,43 @@
-//! Keeps a socket's receive buffer small while the relay reads, and lets it grow while the relay does not.
+//! Limits a socket's receive buffer while the relay reads, and lets it grow while the relay does not.
 //!
 //! The TCP window is a promise to accept that many bytes, but small segments need more memory than their bytes. The kernel normally
-//! keeps its promise by enlarging the buffer. If `SO_RCVBUF` has locked the size, it drops a segment instead, which the server
-//! retransmits with exponential backoff. Reading again does not shorten that backoff, so after a long pause or outage the stream would
-//! stay silent for up to two minutes.
+//! keeps its promise by enlarging the buffer. If the size is locked or has reached the system's maximum, it drops a segment instead, which
+//! the server retransmits with exponential backoff. Reading again does not shorten that backoff, so after a long pause or outage the
+//! stream would stay silent for up to two minutes.
 //!
-//! The kernel's autotuning, which would undo the small size, runs during a read. The size is therefore locked only for that time.
+//! The buffer must therefore be unlocked, and far below the maximum, whenever the relay stops reading. The kernel's autotuning would grow
+//! it to that maximum in a backlog. Autotuning runs only during a read, so the size is locked for just that time.
 
+use std::fs;
 use std::io::{self, Read as _};
+use std::time::Duration;
 
 use socket2::Socket;
+
+use super::pacing::MIN_WINDOW_BYTES;
+
+/// The throughput that the window should allow. A walsender sends less than half of this.
+const WINDOW_BYTES_PER_MICROSECOND: usize = 400;
+/// How many times larger than the requested size the buffer must be able to become. The kernel doubles the request, and a window of the
+/// smallest pgoutput messages needs about eight times that.
+const GROWTH_FACTOR: usize = 16;
+/// Has the minimum, initial and maximum size of a TCP receive buffer.
+const SYSTEM_SIZES_PATH: &str = "/proc/sys/net/ipv4/tcp_rmem";
+/// The maximum to assume if that file is unreadable. This is the default of most Linux versions.
+const DEFAULT_SYSTEM_MAX_BYTES: usize = 6 * 1024 * 1024;
+
+/// Returns the buffer size in bytes for a server that answers within `round_trip`.
+pub(super) fn size_for(round_trip: Duration) -> usize {
+    let sizes = fs::read_to_string(SYSTEM_SIZES_PATH).unwrap_or_default();
+    let system_max_bytes = sizes.split_whitespace().nth(2).and_then(|text| text.parse().ok());
+    size_within(round_trip, system_max_bytes.unwrap_or(DEFAULT_SYSTEM_MAX_BYTES))
+}
+
+fn size_within(round_trip: Duration, system_max_bytes: usize) -> usize {
+    let micros = usize::try_from(round_trip.as_micros()).unwrap_or(usize::MAX);
+    let for_full_speed = micros.saturating_mul(WINDOW_BYTES_PER_MICROSECOND);
+    for_full_speed.min(system_max_bytes / GROWTH_FACTOR).max(MIN_WINDOW_BYTES)
+}
 
 /// Reads from `socket` while its receive buffer is locked at `size` bytes.
 pub(super) fn read_with_size(
@@ -41,3 +69,16 @@ fn unlock_size(socket: &Socket) {
 
 #[cfg(not(target_os = "linux"))]
 fn unlock_size(_socket: &Socket) {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_buffer_grows_with_the_round_trip_but_stays_far_below_the_maximum() {
+        let size = |micros| size_within(Duration::from_micros(micros), 32 << 20);
+        assert_eq!(size(20), MIN_WINDOW_BYTES);
+        assert_eq!(size(2_000), 800_000);
+        assert_eq!(size(70_000), 2 << 20);
+    }
+}

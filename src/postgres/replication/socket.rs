@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::encrypted::BufferedTls;
-use super::pacing::{MAX_SEGMENT_BYTES, Pacer, receive_buffer};
-use super::receive_buffer::read_with_size;
+use super::pacing::{MAX_NEARBY_ROUND_TRIP, MAX_SEGMENT_BYTES, Pacer};
+use super::receive_buffer;
 use crate::postgres::client::tls::Fallback;
 use crate::postgres::client::{Settings, dial};
 use crate::primitives::failure::Failure;
@@ -54,19 +54,18 @@ impl Socket {
         Ok(Self { pacer: Pacer::new(stream.local_addr()?.is_unix()), stream, buffer_bytes: None })
     }
 
-    /// Limits the TCP receive window if the server is nearby, so that the window fills during a pause and the server
-    /// coalesces its messages.
+    /// Limits the TCP [receive buffer](receive_buffer) to what this round-trip time needs.
     pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
-        // `receive_buffer` returns a size only for a nearby server. The small segment size must also have taken effect: if only a few
-        // segments fit into the window, the server can stall while it waits for room for a whole segment.
-        if let Some(bytes) = receive_buffer(round_trip)
-            && self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT_BYTES)
+        let bytes = receive_buffer::size_for(round_trip);
+        // The small segment size must have taken effect: if only a few segments fit into the window, the server can stall while it
+        // waits for room for a whole segment.
+        if self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT_BYTES)
             && self.stream.set_recv_buffer_size(bytes).is_ok()
         {
             self.buffer_bytes = Some(bytes);
         }
         debug!(?round_trip, buffer = self.buffer_bytes, "measured the replication connection");
-        if self.buffer_bytes.is_some() {
+        if self.buffer_bytes.is_some() && round_trip <= MAX_NEARBY_ROUND_TRIP {
             // The pacer may now choose pauses that are long enough for the window to fill.
             self.pacer.enable_window_filling(round_trip);
         }
@@ -100,7 +99,7 @@ impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         thread::sleep(self.pacer.next_pause(Instant::now()));
         let result = match self.buffer_bytes {
-            Some(size) => read_with_size(&self.stream, size, buffer),
+            Some(size) => receive_buffer::read_with_size(&self.stream, size, buffer),
             None => self.stream.read(buffer),
         };
         self.pacer.on_read(result.as_ref().copied().unwrap_or(0), buffer.len());
