@@ -134,7 +134,8 @@ impl State {
         let progress = self.progress(oid);
         self.edit_entry(oid, |entry| {
             let pin = entry.pin.get_or_insert_with(|| Pin::new(repair, reason));
-            if pin.reason == observe::REASON_RENAMED {
+            if pin.is_rename_only {
+                pin.is_rename_only = false;
                 reason.clone_into(&mut pin.reason);
             }
             pin.repair = pin.repair.max(repair);
@@ -142,6 +143,13 @@ impl State {
             entry.progress = progress;
         });
         self.drop_cursors(oid);
+    }
+
+    /// Pins a table that was renamed to a name that is not configured. An earlier gap keeps its reason.
+    fn pin_renamed(&mut self, oid: u32) {
+        let is_rename_only = self.pin_of(oid).is_none_or(|pin| pin.is_rename_only);
+        self.pin(oid, Repair::Backfill, registry::REASON_RENAMED);
+        self.edit_pin(oid, |pin| pin.is_rename_only = is_rename_only);
     }
 
     /// Starts a table's backfill over with only the selected rows.

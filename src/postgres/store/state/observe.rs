@@ -27,8 +27,6 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const REASON_NOT_CONFIGURED: &str = "the relay ran without it in its configuration";
-/// This is the only reason for a pin that does not imply a gap in the slot, so any later reason replaces it.
-pub(super) const REASON_RENAMED: &str = "it was renamed while the relay ran";
 const REASON_MERGED: &str = "another table of the relay has become part of it";
 
 impl State {
@@ -100,11 +98,11 @@ impl State {
             }
             // If the stored name is still configured but no longer leads to this OID, the table was renamed.
             let is_renamed = self.entry(oid).is_some_and(|entry| is_listed(source, &entry.name));
-            self.pin(
-                oid,
-                Repair::Backfill,
-                if is_renamed { REASON_RENAMED } else { REASON_NOT_CONFIGURED },
-            );
+            if is_renamed {
+                self.pin_renamed(oid);
+            } else {
+                self.pin(oid, Repair::Backfill, REASON_NOT_CONFIGURED);
+            }
         }
     }
 
@@ -297,8 +295,7 @@ impl State {
         let is_replaced = catalog.tables.values().any(|it| it.name == *name);
         let was_always_covered =
             is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
-        let has_gap =
-            !was_always_covered || pin.as_ref().is_some_and(|pin| pin.reason != REASON_RENAMED);
+        let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| !pin.is_rename_only);
         (is_listed(source, name) && has_gap && table.order_column.is_some()).then_some(name)
     }
 

@@ -17,6 +17,9 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{ColumnHistory, Leftovers, Progress, ShardKey, StatusColumn, Table};
 use crate::primitives::sabotage::{self, Fault};
 
+/// The reason of a pin with [`Pin::is_rename_only`]. Earlier releases recognize such a pin by this text, so it must not change.
+pub(super) const REASON_RENAMED: &str = "it was renamed while the relay ran";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Registry {
     pub publication: String,
@@ -73,7 +76,11 @@ pub struct TableEntry {
     pub name: TableName,
     /// The rows that are processed in this table. Unless it is pinned, those of the shared progress are processed as well.
     pub progress: Progress,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_pin",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub pin: Option<Pin>,
     /// A summary of the catalog rows that put the table in the publication, or `None` if the publication does not cover the table.
     /// If the summary changes, the slot may have omitted rows.
@@ -142,7 +149,12 @@ pub struct TableEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Pin {
     pub repair: Repair,
+    /// The text that tells operators why the table is pinned.
     pub reason: String,
+    /// Whether the table is pinned only because it was renamed to a name that is not configured. Unlike every other cause, that does
+    /// not imply a gap in the slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rename_only: bool,
     /// The error message and the fix, if the last read failed.
     pub error: Option<(String, String)>,
     /// The conditions that limit the backfill. A row must pass all of them.
@@ -284,6 +296,7 @@ impl Pin {
         Self {
             repair,
             reason: reason.to_owned(),
+            is_rename_only: false,
             error: None,
             selections: Vec::new(),
             target: None,
@@ -305,6 +318,19 @@ impl BackfillTarget {
     pub fn is_empty(&self) -> bool {
         self.range.is_none() && !self.has_unordered
     }
+}
+
+/// Reads a table's pin, and restores [`Pin::is_rename_only`], which earlier releases omit when they write the registry.
+fn deserialize_pin<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Pin>, D::Error> {
+    let mut pin = Option::<Pin>::deserialize(deserializer)?;
+    if let Some(pin) = &mut pin
+        && pin.reason == REASON_RENAMED
+    {
+        pin.is_rename_only = true;
+    }
+    Ok(pin)
 }
 
 /// Stores a column history as if it were not shared. Entries share it with the catalog, because the registry is copied often.

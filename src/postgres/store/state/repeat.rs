@@ -111,6 +111,7 @@ impl State {
                 progress: entry.progress.clone(),
                 pin: Pin {
                     reason: REPEAT_REASON.to_owned(),
+                    is_rename_only: false,
                     error: None,
                     target: None,
                     ..pin.clone()

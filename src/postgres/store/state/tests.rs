@@ -21,6 +21,42 @@ struct Model {
     has_gap: bool,
 }
 
+fn state_with_table(oid: u32) -> State {
+    let mut state = State::default();
+    state.registry_mut().tables.insert(oid, TableEntry::default());
+    state
+}
+
+#[test]
+fn a_rename_never_hides_a_gap() {
+    let oid = 1;
+    let mut state = state_with_table(oid);
+    state.pin_renamed(oid);
+    state.pin_renamed(oid);
+    assert!(state.pin_of(oid).unwrap().is_rename_only);
+
+    let gap = Pin::new(Repair::Backfill, "a gap");
+    state.pin(oid, Repair::Backfill, "a gap");
+    assert_eq!(state.pin_of(oid), Some(&gap));
+    state.pin_renamed(oid);
+    assert_eq!(state.pin_of(oid), Some(&gap));
+}
+
+#[test]
+fn the_pin_of_a_renamed_table_survives_a_rollback_and_an_upgrade() {
+    let oid = 1;
+    let mut state = state_with_table(oid);
+    state.pin_renamed(oid);
+    let mut stored = serde_json::to_value(state.entry(oid)).unwrap();
+
+    // An earlier release recognizes the pin by its reason, and writes it back without the flag.
+    assert_eq!(stored["pin"]["reason"], "it was renamed while the relay ran");
+    stored["pin"].as_object_mut().unwrap().remove("is_rename_only").unwrap();
+
+    let loaded: TableEntry = serde_json::from_value(stored).unwrap();
+    assert_eq!(state.entry(oid), Some(&loaded));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
