@@ -4,7 +4,7 @@ use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::RelayView;
-use crate::postgres::store::state::State;
+use crate::postgres::store::state::{State, TablePlan};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
@@ -31,7 +31,7 @@ pub(super) async fn check(
         let subject = format!("table `{}`, which was renamed to `{}`,", entry.name, table.name);
         if !table.may_select() {
             // An archived table often loses its grants, which matters only while the relay still has to drain it.
-            if state.waiting_successor(source, catalog, table.oid).is_some() {
+            if matches!(state.plan_for(source, catalog, table), TablePlan::Drain { .. }) {
                 return Ok(Some(format!(
                     "{subject} cannot be read, and may have undelivered rows"
                 )));

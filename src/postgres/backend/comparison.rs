@@ -74,6 +74,7 @@ impl UncomparedTables {
                 &config.source,
                 &owner.holder,
                 owner.state(),
+                catalog,
                 table,
                 is_dry_run,
             )
@@ -144,9 +145,17 @@ async fn can_compare_any(
             return Ok(true);
         };
         let is_dry_run = true;
-        if remove_copies_of_table(&session, &config.source, holder, &state, table, is_dry_run)
-            .await
-            .is_ok()
+        if remove_copies_of_table(
+            &session,
+            &config.source,
+            holder,
+            &state,
+            &catalog,
+            table,
+            is_dry_run,
+        )
+        .await
+        .is_ok()
         {
             return Ok(true);
         }
@@ -162,18 +171,20 @@ async fn remove_copies_of_table(
     source: &PostgresConfig,
     holder: &EpochHolder,
     state: &State,
+    catalog: &Catalog,
     table: &Table,
     is_dry_run: bool,
 ) -> Result<Option<CopyFilter>, Failure> {
+    let plan = state.plan_for(source, catalog, table);
     // This SQL condition selects those unprocessed rows that are certain to be read from the table. It depends on whether the relay reads
     // from the slot or from the tables, and on whether this table has the transaction ID and order columns for polling.
     let will_be_read = match (state.checkpoint.source, table.xid_and_order_sql()) {
         // While the slot is in use, a backfill reads only its *target*: the rows that its survey has measured. The events of later rows
         // must stay parked, because the slot may have passed them already, and nothing would read them again.
-        (Source::Slot, _) if state.will_backfill(source, table) => state
-            .backfill_target(source, table)
-            .map_or("true".to_owned(), |target| target.rows_sql(table)),
-        _ if state.will_backfill(source, table) => "true".to_owned(),
+        (Source::Slot, _) if plan.will_backfill() => {
+            plan.backfill_target().map_or("true".to_owned(), |target| target.rows_sql(table))
+        }
+        _ if plan.will_backfill() => "true".to_owned(),
         // Polling by a status column reads every unprocessed row.
         (Source::Tables, _) if state.polled_status_column(table).is_some() => "true".to_owned(),
         // Polling by transaction ID reads the rows whose transactions its snapshot sees.
@@ -203,7 +214,7 @@ async fn remove_copies_of_table(
     let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending_sql(table));
 
     // While a backfill replaces a lost slot, the copies before this LSN are kept. Otherwise it is `None`.
-    let kept_before = state.parked_kept_before(source, table);
+    let kept_before = state.parked_kept_before(source, &plan);
     holder
         .remove_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)
         .await?;

@@ -189,7 +189,10 @@ fn running_backfills(
     source: &PostgresConfig,
     catalog: &Catalog,
 ) -> BTreeMap<u32, TableProgress> {
-    let tables = catalog.tables.values().filter(|table| state.will_backfill(source, table));
+    let tables = catalog
+        .tables
+        .values()
+        .filter(|table| state.plan_for(source, catalog, table).will_backfill());
     let running = tables.filter_map(|table| {
         // The pin is the stored record of a pinned table. It has the error of the last read, if that failed, and the backfill's
         // `target`, with the row count from the survey. The checkpoint has a cursor only for the table that is being read now.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::state::{Pin, Source, State};
+use super::state::{BackfillObstacle, Pin, State, TablePlan};
 use super::unsent::count_rows;
-use crate::config::{Origin, PostgresConfig, SourceMode};
+use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::gap::TableGap;
 use crate::postgres::table::{Catalog, Table};
@@ -52,33 +52,7 @@ impl State {
                 None
             };
 
-            // `catalog.get` also finds tables that have left the configuration, whereas `catalog.tables` has only the configured ones.
-            let is_configured = catalog.tables.contains_key(oid);
-            let (reason, fix) = match is_configured {
-                true => self.explain_pin(source, table, pin, role),
-                false if self.waiting_successor(source, catalog, *oid).is_some() => {
-                    let reason =
-                        format!("`{}` has replaced it, and waits for its rows", entry.name);
-                    match &pin.error {
-                        Some((error, fix)) => (format!("{reason}; {error}"), Some(fix.clone())),
-                        None => (reason, None),
-                    }
-                }
-                false if entry.is_superseded => (
-                    format!(
-                        "it is not in this relay's configuration, because `{}` has replaced it",
-                        entry.name
-                    ),
-                    Some(Self::superseded_table_fix(table)),
-                ),
-                false => (
-                    "it is not in this relay's configuration".to_owned(),
-                    Some(format!(
-                        "list `{}` in `source.postgres.tables`, or stop relaying it with `{INIT} --prune`",
-                        table.name
-                    )),
-                ),
-            };
+            let (reason, fix) = self.explain_pin(source, catalog, table, pin, role);
             if rows != Some(0) {
                 gaps.push(TableGap { table: Some(table.name.to_string()), rows, reason, fix });
             }
@@ -120,47 +94,92 @@ impl State {
     pub fn explain_pin(
         &self,
         source: &PostgresConfig,
+        catalog: &Catalog,
         table: &Table,
         pin: &Pin,
         role: &str,
     ) -> (String, Option<String>) {
-        let is_streamed = self.checkpoint.source == Source::Slot;
-        // A fingerprint summarizes the catalog rows that publish the table, so a table that is not covered has none.
-        let is_covered_by_publication = table.fingerprint.is_some();
-        let (obstacle, fix) = if is_streamed && !is_covered_by_publication {
-            let fix = match source.mode {
-                SourceMode::Wal => format!("`{INIT}`"),
-                SourceMode::Table => {
-                    "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()
-                }
-            };
-            ("the publication does not cover it".to_owned(), fix)
-        } else if !table.may_select() {
-            let fix = match source.mode {
-                SourceMode::Wal => table.select_fix(role),
-                SourceMode::Table => table.polling_fix(role),
-            };
-            (format!("role `{role}` cannot read all its rows"), fix)
-        } else if let Err(failure) = table.check_shape() {
-            (failure.to_string(), failure.known_fix().unwrap_or(&format!("`{CHECK}`")).to_owned())
-        } else if let Some(last_read_error_and_fix) = &pin.error {
-            last_read_error_and_fix.clone()
-        } else if !is_streamed || self.will_backfill(source, table) {
-            // No fix is needed, because the next poll or an automatic backfill reads the rows.
-            return (pin.reason.clone(), None);
-        } else if source.origin == Origin::None {
-            // The setting `origin: none` excludes rows that were replicated from elsewhere, but only the WAL records a row's origin.
-            (
+        let explain = |obstacle: BackfillObstacle| obstacle.explain(source, table, role);
+        let read_error = pin.error.clone();
+        let (reason, problem) = match self.plan_for(source, catalog, table) {
+            TablePlan::Current | TablePlan::Poll | TablePlan::Survey | TablePlan::Backfill(_) => {
+                // A polling relay plans to read even an unreadable table. The cause explains more than the error of that read.
+                let unreadable = BackfillObstacle::of_unreadable(table).map(explain);
+                (pin.reason.clone(), unreadable.or(read_error))
+            }
+            TablePlan::Hold(obstacle) | TablePlan::StreamWithGap(obstacle) => {
+                (pin.reason.clone(), Some(explain(obstacle)))
+            }
+            // The error comes first, because a successful comparison may remove the pin without a backfill.
+            TablePlan::Watch(obstacle) => {
+                (pin.reason.clone(), read_error.or_else(|| Some(explain(obstacle))))
+            }
+            TablePlan::Drain { successor } => (
+                format!("`{}` has replaced it, and waits for its rows", successor.name),
+                read_error,
+            ),
+            TablePlan::HoldRenamed { .. } | TablePlan::Unconfigured => {
+                let (reason, fix) = self.explain_unconfigured(table);
+                return (reason, Some(fix));
+            }
+        };
+        match problem {
+            Some((message, fix)) => (format!("{reason}; {message}"), Some(fix)),
+            None => (reason, None),
+        }
+    }
+
+    /// Returns the reason and the fix for the gap of a table that the relay no longer reads.
+    fn explain_unconfigured(&self, table: &Table) -> (String, String) {
+        let reason = "it is not in this relay's configuration";
+        match self.entry(table.oid) {
+            Some(entry) if entry.is_superseded => (
+                format!("{reason}, because `{}` has replaced it", entry.name),
+                Self::superseded_table_fix(table),
+            ),
+            _ => (
+                reason.to_owned(),
+                format!(
+                    "list `{}` in `source.postgres.tables`, or stop relaying it with `{INIT} --prune`",
+                    table.name
+                ),
+            ),
+        }
+    }
+}
+
+impl BackfillObstacle {
+    /// Returns the message and the fix for this obstacle of `table`.
+    fn explain(&self, source: &PostgresConfig, table: &Table, role: &str) -> (String, String) {
+        match self {
+            Self::Unpublished => {
+                let fix = match source.mode {
+                    SourceMode::Wal => format!("`{INIT}`"),
+                    SourceMode::Table => {
+                        "if the switch to polling stalls, run the relay with its previous configuration and repair the publication".to_owned()
+                    }
+                };
+                ("the publication does not cover it".to_owned(), fix)
+            }
+            Self::NoSelect => {
+                let fix = match source.mode {
+                    SourceMode::Wal => table.select_fix(role),
+                    SourceMode::Table => table.polling_fix(role),
+                };
+                (format!("role `{role}` cannot read all its rows"), fix)
+            }
+            Self::Columns(failure) => {
+                let fix = failure.known_fix().map_or_else(|| format!("`{CHECK}`"), str::to_owned);
+                (failure.to_string(), fix)
+            }
+            Self::OriginFilter => (
                 "a backfill cannot apply `origin: none`".to_owned(),
                 format!("`{RECOVER}` sends these rows whatever their origin"),
-            )
-        } else {
-            // The only other obstacle to an automatic backfill is that the table does not record the order of its rows.
-            (
+            ),
+            Self::NoOrderColumn => (
                 "it has no identity or serial column".to_owned(),
                 format!("`{RECOVER}` sends these rows, but not in order"),
-            )
-        };
-        (format!("{}; {obstacle}", pin.reason), Some(fix))
+            ),
+        }
     }
 }

@@ -17,6 +17,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `checkpoint`, `registry` | Define the two parts of [`State`] |
+//! | `plan` | Derives what the relay does with each table, as a [`TablePlan`] |
 //! | `action` | Derives whether the next session streams, drains the slot, backfills or polls |
 //! | `grant` | Decides whether the stream waits for a privilege that a backfill lacks |
 //! | `observe` | Reconciles the state with the configuration, catalog and slot, and pins the tables that may have missed rows |
@@ -40,6 +41,7 @@ mod partitions;
 mod replacement;
 mod observe;
 mod repeat;
+mod plan;
 mod action;
 #[cfg(test)]
 mod tests;
@@ -52,13 +54,14 @@ pub use self::deployment::{Deployment, DeploymentKind};
 pub use self::exemption::{CreatedRange, Exemption, LossCause, MAX_CLOCK_SKEW_MICROS, ReceiptLoss};
 pub use self::grant::GrantWait;
 pub use self::horizon::{ReceiptHorizon, ReceiptPeriod, TableHorizon};
+pub use self::plan::{BackfillObstacle, TablePlan};
 pub use self::registry::{
     BackfillTarget, InheritedProgress, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
     Selection, TableEntry,
 };
 pub use self::repeat::{ClosedGap, GapStage};
 use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::table::{Progress, Table};
+use crate::postgres::table::Progress;
 use crate::primitives::advice::CHECK;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -284,18 +287,17 @@ impl State {
         checkpoint.was_invalidated = true;
     }
 
-    /// Returns the position before which the table's parked events should stay parked during its backfill.
+    /// Returns the position before which the parked events of a table with this `plan` should stay parked during its backfill.
     ///
     /// A backfill normally removes parked events and reads their rows again. But events that came from a slot are in commit order,
     /// which a backfill cannot reproduce, and if the slot is lost, it will not send them again in that order either.
     ///
     /// Returns `None` unless the backfill replaces a lost slot. It also returns `None` if the backfill *repeats keys*, which means
     /// that it sends the later, processed rows of each key too.
-    pub fn parked_kept_before(&self, source: &PostgresConfig, table: &Table) -> Option<Lsn> {
+    pub fn parked_kept_before(&self, source: &PostgresConfig, plan: &TablePlan<'_>) -> Option<Lsn> {
         let replaces_slot =
             source.mode == SourceMode::Wal && self.checkpoint.source == Source::Tables;
-        let repeats_keys = self.backfill_target(source, table).is_some_and(|it| it.repeats_keys);
-        (replaces_slot && self.will_backfill(source, table) && !repeats_keys)
-            .then_some(self.checkpoint.position)
+        let repeats_keys = plan.backfill_target().is_some_and(|it| it.repeats_keys);
+        (replaces_slot && plan.will_backfill() && !repeats_keys).then_some(self.checkpoint.position)
     }
 }

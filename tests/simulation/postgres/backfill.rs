@@ -71,11 +71,9 @@ impl Backfill {
     /// Returns nothing if no table is left, or after a failure.
     pub fn read(&mut self, world: &mut World<'_>, limit: usize) -> Vec<Change> {
         let current = self.state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        let source = self.config.source.postgres().unwrap();
         let ready = self.catalog.tables.values().filter_map(|table| {
-            Some((
-                table,
-                self.state.backfill_target(self.config.source.postgres().unwrap(), table)?,
-            ))
+            Some((table, self.state.plan_for(source, &self.catalog, table).backfill_target()?))
         });
         // Continue with the cursor's table, whose sort key `false` is the lowest, or else begin the first table that has a target.
         let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
@@ -242,15 +240,17 @@ pub fn remove_parked_copies(
     world: &mut World<'_>,
     store: &mut MemoryStore,
     state: &State,
+    catalog: &Catalog,
     table: &Table,
 ) {
     let config = world.settings.config();
     let source = config.source.postgres().unwrap();
-    if !state.will_backfill(source, table) || store.rows.is_empty() {
+    let plan = state.plan_for(source, catalog, table);
+    if !plan.will_backfill() || store.rows.is_empty() {
         return;
     }
     let id = TableId::from_oid(table.oid);
-    let range = state.backfill_target(source, table).and_then(|it| it.range);
+    let range = plan.backfill_target().and_then(|it| it.range);
     let mut will_be_read = pending_rows(&world.server, state, id);
     will_be_read
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));

@@ -137,11 +137,9 @@ impl Poller {
     ) -> Result<Vec<u32>, Failure> {
         let state = &self.feed.ledger.state;
         let probed = self.catalog.tables.values().filter_map(|table| {
-            // A table with a `mark` is polled by its status column. A pin's `repair` says how the table's missed rows will be read.
-            // With `Repair::Poll`, ordinary polling reads them.
-            let entry = state.entry(table.oid).filter(|entry| entry.mark.is_none())?;
-            let awaits_backfill = entry.pin.as_ref().is_some_and(|pin| pin.repair != Repair::Poll);
-            if awaits_backfill {
+            // A table with a `mark` is polled by its status column.
+            let entry = state.entry(table.oid)?;
+            if entry.mark.is_some() || self.plan_for(table).will_backfill() {
                 return None;
             }
             Some((&**table, condition(state, table)?))

@@ -28,7 +28,7 @@ use crate::postgres::replication::rows::block_count_sql;
 use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome};
 use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::state::{
-    BackfillCursor, BackfillPhase, BackfillTarget, Selection, Source, State,
+    BackfillCursor, BackfillPhase, BackfillTarget, Selection, Source, State, TablePlan,
 };
 use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{ServerRun, Table};
@@ -85,8 +85,8 @@ impl Poller {
         let ready = self.pinned_tables().filter(|table| {
             !self.is_suspended(table) && (!is_polling || self.needs_backfill(table))
         });
-        let ready = ready
-            .filter_map(|table| Some((table, state.backfill_target(&self.polling.source, table)?)));
+        let ready =
+            ready.filter_map(|table| Some((table, self.plan_for(table).backfill_target()?)));
         // Prefer the backfill that is already in progress: its key is `false`, which sorts first.
         let Some((table, target)) =
             ready.min_by_key(|(table, _)| Some(table.oid) != oid_in_progress)
@@ -103,9 +103,8 @@ impl Poller {
 
     /// Whether a backfill can read its next page without waiting.
     pub(super) fn is_backfilling(&self) -> bool {
-        let state = &self.feed.ledger.state;
         self.pinned_tables().any(|table| {
-            state.backfill_target(&self.polling.source, table).is_some()
+            matches!(self.plan_for(table), TablePlan::Backfill(_))
                 && !self.is_suspended(table)
                 && self.needs_backfill(table)
         })
@@ -115,9 +114,9 @@ impl Poller {
     fn sync_surveys(&mut self) {
         let state = &self.feed.ledger.state;
         let wanted = self.pinned_tables().filter(|table| {
-            self.needs_backfill(table)
+            matches!(self.plan_for(table), TablePlan::Survey)
+                && self.needs_backfill(table)
                 && !self.awaits_predecessor(table)
-                && state.backfill_target(&self.polling.source, table).is_none()
         });
         let wanted = wanted.map(|table| (Arc::clone(table), SurveyGoal::Target)).collect();
 

@@ -12,7 +12,7 @@ use super::probe::{TABLES_PER_STATEMENT, probe_for_rows};
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::StoredState;
-use crate::postgres::store::state::State;
+use crate::postgres::store::state::{State, TablePlan};
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
@@ -82,10 +82,9 @@ impl BacklogCounter {
         catalog: &Catalog,
     ) -> Result<Backlog, Failure> {
         let now = Progress::now(session).await?.snapshot;
-        let replaced = catalog
-            .unconfigured
-            .values()
-            .filter(|table| state.waiting_successor(source, catalog, table.oid).is_some());
+        let replaced = catalog.unconfigured.values().filter(|table| {
+            matches!(state.plan_for(source, catalog, table), TablePlan::Drain { .. })
+        });
         let mut tables: Vec<_> = catalog
             .tables
             .values()

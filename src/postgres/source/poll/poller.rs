@@ -299,7 +299,8 @@ impl Poller {
         }
         // A backfill with `repeats_keys` also sends the later, processed rows of each key again, but must omit the dead and
         // skipped ones.
-        if state.backfill_target(source, table).is_some_and(|it| it.repeats_keys) {
+        let target = state.plan_for(source, &self.catalog, table).backfill_target();
+        if target.is_some_and(|it| it.repeats_keys) {
             copies.add_discarded(&holder.discarded_digests(session, source, &table.name).await?);
         }
         polled.on_copies_listed(copies);

@@ -68,7 +68,7 @@ impl Poller {
 
     /// Whether the table awaits a backfill. One that is polled by its status column does not, as that finds every unprocessed row.
     pub(super) fn needs_backfill(&self, table: &Table) -> bool {
-        self.feed.ledger.state.will_backfill(&self.polling.source, table)
+        self.plan_for(table).will_backfill()
             && matches!(self.polling_status_column(table), Ok(None))
     }
 

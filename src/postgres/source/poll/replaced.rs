@@ -16,7 +16,7 @@ use super::probe::probe_for_rows;
 use crate::config::{PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::state::{Source, State};
+use crate::postgres::store::state::{Source, State, TablePlan};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -35,7 +35,7 @@ impl ReplacedTables {
     ) -> Result<Self, Failure> {
         let mut replaced = Self::default();
         for table in catalog.unconfigured.values() {
-            if let Some(successor) = state.waiting_successor(source, catalog, table.oid)
+            if let TablePlan::Drain { successor } = state.plan_for(source, catalog, table)
                 && !replaced.holds_back(successor)
             {
                 let described =

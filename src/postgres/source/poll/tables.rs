@@ -19,7 +19,7 @@ use crate::config::SourceMode;
 use crate::outbox::MISSING_COLUMN_CODE;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::store::shards;
-use crate::postgres::store::state::{Repair, Source, State};
+use crate::postgres::store::state::{Repair, Source, State, TablePlan};
 use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Catalog, StatusColumn, Table};
 use crate::primitives::failure::{Failure, FailureClass};
@@ -80,7 +80,8 @@ impl Poller {
         let new_backfills: Vec<u32> = catalog
             .tables
             .values()
-            .filter(|table| observed.will_backfill(&source, table) && has_changed(table.oid))
+            .filter(|table| observed.plan_for(&source, &catalog, table).will_backfill())
+            .filter(|table| has_changed(table.oid))
             .map(|table| table.oid)
             .collect();
 
@@ -95,6 +96,11 @@ impl Poller {
             self.tables.entry(oid).expect_backfill();
         }
         Ok(())
+    }
+
+    /// Returns the table's plan according to the ledger's state, which includes the changes that are not stored yet.
+    pub(super) fn plan_for(&self, table: &Table) -> TablePlan<'_> {
+        self.feed.ledger.state.plan_for(&self.polling.source, &self.catalog, table)
     }
 
     /// The configured tables that are pinned.

@@ -1,11 +1,10 @@
 //! Decides what a streaming session does about pinned tables, and when it ends so that their backfill can run.
 //!
-//! The tracker treats a pinned table in one of two ways:
+//! The tracker carries out each table's [`TablePlan`]:
 //!
-//! - A *held* table awaits a backfill, so the reader stops at its next row. A background *survey* measures the backfill's
-//!   *target*: the snapshot and the range of rows to send.
-//! - A *watched* table cannot be backfilled automatically, and keeps streaming. Its survey takes an *inventory*: the
-//!   *digests* (hashes) of its unprocessed rows. If the stream brings them all, the table *rejoins*: it is unpinned.
+//! - The reader stops at the next row of a held table. A background [`Survey`](super::Survey) measures the target of its backfill.
+//! - The survey of a [watched](TablePlan::Watch) table takes an *inventory*: the *digests* (hashes) of its unprocessed rows. If the
+//!   stream brings them all, the table *rejoins*: it is unpinned.
 //!
 //! A backfill takes these steps:
 //!
@@ -32,7 +31,7 @@ use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::missing_table_failure;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::store::state::{BackfillTarget, SessionAction, Source, State};
+use crate::postgres::store::state::{BackfillTarget, SessionAction, Source, State, TablePlan};
 use crate::postgres::table::{Catalog, Digests, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -92,43 +91,33 @@ impl PinnedTables {
         let mut awaits_grant = false;
 
         // A table's `member_oids` are its own OID and those of its partitions.
-        for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
-            if state.will_backfill(source, table) {
-                held.extend(&table.member_oids);
-                if state.backfill_target(source, table).is_none() {
+        for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
+            match state.plan_for(source, catalog, table) {
+                TablePlan::Survey => {
+                    held.extend(&table.member_oids);
                     to_survey.push((Arc::clone(table), SurveyGoal::Target));
                 }
-            } else if state.awaits_backfill(source, table)
-                && !sabotage::active(Fault::StreamPastBlockedGap)
-            {
-                // Unlike above, the backfill can start only after an operator has repaired the publication, columns or grant. The
-                // table is held meanwhile. The sabotage omits that, so that newer rows overtake the gap.
-                //
-                // Its rows cannot be left to the backfill, because only the WAL has deleted rows, dropped values and the commit order.
-                // Nor can they be parked, because the slot would pass them, and `backfill_start` would place the gap behind them.
-                held.extend(&table.member_oids);
-                obstacle = obstacle.or_else(|| backfill_obstacle(config, state, table));
-                if state.awaits_grant(table) {
-                    awaits_grant = true;
+                TablePlan::Backfill(_) => held.extend(&table.member_oids),
+                TablePlan::Hold(_) => {
+                    held.extend(&table.member_oids);
+                    obstacle =
+                        obstacle.or_else(|| backfill_obstacle(config, state, catalog, table));
+                    if state.awaits_grant(table) {
+                        awaits_grant = true;
+                    }
                 }
-            } else if table.may_select()
-                && table.fingerprint.is_some()
-                && table.check_shape().is_ok()
-            {
-                // The table is readable and has the configured columns. It has a `fingerprint` only while the publication streams it.
-                watched.extend(&table.member_oids);
-                to_survey.push((Arc::clone(table), SurveyGoal::Inventory));
-            }
-        }
-
-        // A table with a gap may have been renamed to a name that is not configured. Its older rows still arrive from the slot under the
-        // configured name, so they must be held too. The sabotage lets them stream ahead of the backfill.
-        for table in catalog.unconfigured.values() {
-            if !sabotage::active(Fault::StreamRenamedGap)
-                && let Some(name) = state.renamed_with_gap(source, catalog, table)
-            {
-                held.extend(&table.member_oids);
-                obstacle.get_or_insert_with(|| renamed_gap_obstacle(catalog, table, name));
+                TablePlan::HoldRenamed { former_name } => {
+                    held.extend(&table.member_oids);
+                    obstacle
+                        .get_or_insert_with(|| renamed_gap_obstacle(catalog, table, former_name));
+                }
+                TablePlan::Watch(_) => {
+                    watched.extend(&table.member_oids);
+                    to_survey.push((Arc::clone(table), SurveyGoal::Inventory));
+                }
+                TablePlan::Current | TablePlan::StreamWithGap(_) | TablePlan::Unconfigured => {}
+                // These occur only after the session has drained the slot and recorded the switch to polling. It then reads no more rows.
+                TablePlan::Poll | TablePlan::Drain { .. } => {}
             }
         }
 
@@ -231,7 +220,13 @@ impl PinnedTables {
     }
 
     /// Logs each watched table once if the stream has not brought all its rows, or if it has too many to compare.
-    pub(super) fn report_gaps(&mut self, config: &TrackerConfig, state: &State, settled: Lsn) {
+    pub(super) fn report_gaps(
+        &mut self,
+        config: &TrackerConfig,
+        state: &State,
+        catalog: &Catalog,
+        settled: Lsn,
+    ) {
         let has_gap = |outcome: &SurveyOutcome| match outcome {
             SurveyOutcome::Inventory { end, digests, .. } => {
                 *end <= settled && !self.has_streamed(digests)
@@ -245,7 +240,8 @@ impl PinnedTables {
                 && pin.error.is_none()
                 && has_gap(outcome)
             {
-                let (reason, fix) = state.explain_pin(&config.source, table, pin, &config.role);
+                let (reason, fix) =
+                    state.explain_pin(&config.source, catalog, table, pin, &config.role);
 
                 warn!(table = %table.name, reason, fix, "rows may not have been delivered, and cannot be backfilled automatically");
                 reported.push(table.oid);
@@ -367,9 +363,14 @@ fn renamed_gap_obstacle(catalog: &Catalog, table: &Table, former_name: &TableNam
 }
 
 /// Returns what an operator must repair before the table's backfill can start.
-fn backfill_obstacle(config: &TrackerConfig, state: &State, table: &Table) -> Option<Failure> {
-    let (reason, fix) =
-        state.explain_pin(&config.source, table, state.pin_of(table.oid)?, &config.role);
+fn backfill_obstacle(
+    config: &TrackerConfig,
+    state: &State,
+    catalog: &Catalog,
+    table: &Table,
+) -> Option<Failure> {
+    let pin = state.pin_of(table.oid)?;
+    let (reason, fix) = state.explain_pin(&config.source, catalog, table, pin, &config.role);
     Some(
         Failure::fixable(format!(
             "all tables wait, because table `{}` cannot be backfilled yet: {reason}",
@@ -378,3 +379,6 @@ fn backfill_obstacle(config: &TrackerConfig, state: &State, table: &Table) -> Op
         .fix(fix?),
     )
 }
+
+#[cfg(test)]
+mod comparison;

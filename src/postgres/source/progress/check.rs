@@ -380,7 +380,7 @@ impl Tracker {
             return Some(ReopenReason::Drained);
         }
         let Self { config, state, catalog, pinned, .. } = self;
-        pinned.report_gaps(config, state, settled);
+        pinned.report_gaps(config, state, catalog, settled);
         let (reason, ready_at) = pinned.next_session(config, state, catalog, self.written_to)?;
         // `ready_at` is where the WAL ended when the new session became necessary. Stream up to there first, because the slot may have
         // rows that were since deleted, which a backfill would not find. A reader that is blocked at the gate cannot get that far.

@@ -36,15 +36,16 @@ impl Successors {
     /// Finds the successors among the pinned tables.
     pub(super) fn plan(&mut self, source: &PostgresConfig, state: &State, catalog: &Catalog) {
         let earlier = std::mem::take(&mut self.tables);
+        let will_backfill = |table: &Table| state.plan_for(source, catalog, table).will_backfill();
         for table in catalog.tables.values() {
             if let Some(predecessor) = state.predecessor_of(table.oid)
-                && state.will_backfill(source, table)
+                && will_backfill(table)
             {
                 let configured = catalog.tables.get(&predecessor);
                 let successor = Successor {
                     table: Arc::clone(table),
                     predecessor,
-                    follows_backfill: configured.is_some_and(|it| state.will_backfill(source, it)),
+                    follows_backfill: configured.is_some_and(|it| will_backfill(it)),
                     replaced_before: earlier.get(&table.oid).and_then(|it| it.replaced_before),
                 };
                 self.tables.insert(table.oid, successor);

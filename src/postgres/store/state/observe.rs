@@ -281,24 +281,6 @@ impl State {
         catalog.tables.values().filter_map(|table| renamed(table)).collect()
     }
 
-    /// Returns the old name of the renamed `table`, if the configuration still lists that name, and the table has a gap that a
-    /// backfill could close in order. The events that wait in the slot still carry the old name.
-    pub fn renamed_with_gap(
-        &self,
-        source: &PostgresConfig,
-        catalog: &Catalog,
-        table: &Table,
-    ) -> Option<&TableName> {
-        let TableEntry { name, pin, fingerprint, .. } = self.entry(table.oid)?;
-        // When a new table takes over the name, the renamed one is usually removed from the publication after its last insert.
-        // That changes its fingerprint, but the slot has missed no row.
-        let is_replaced = catalog.tables.values().any(|it| it.name == *name);
-        let was_always_covered =
-            is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
-        let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| !pin.is_rename_only);
-        (is_listed(source, name) && has_gap && table.order_column.is_some()).then_some(name)
-    }
-
     /// Whether stored progress can be used as it is. `is_original` says that it was written in this database, and not restored from a dump,
     /// whose transaction IDs may be another cluster's. The sabotage `TrustCopies` accepts restored progress too.
     pub fn is_trusted(is_original: bool) -> bool {
@@ -336,6 +318,6 @@ impl State {
 }
 
 /// Whether the configuration lists the table by name, rather than through a pattern.
-fn is_listed(source: &PostgresConfig, name: &TableName) -> bool {
+pub(super) fn is_listed(source: &PostgresConfig, name: &TableName) -> bool {
     source.tables.iter().any(|it| TableName::from(it) == *name)
 }

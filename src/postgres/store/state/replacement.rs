@@ -33,7 +33,7 @@ impl State {
     }
 
     /// Returns the successor that must not be read until the unconfigured table `oid` is drained.
-    pub fn waiting_successor<'a>(
+    pub(super) fn waiting_successor<'a>(
         &self,
         source: &PostgresConfig,
         catalog: &'a Catalog,

@@ -192,7 +192,7 @@ fn take_ownership(
     }
     store.reroute(&world.settings.config());
     for table in catalog.tables.values() {
-        remove_parked_copies(world, &mut store, state, table);
+        remove_parked_copies(world, &mut store, state, catalog, table);
     }
     if action == progress::SessionAction::Backfill {
         note_overtaken_events(world, &store, state, &fence);

@@ -1,0 +1,181 @@
+//! Decides what the relay does with each table: whether it reads it as usual, backfills it, holds it back or leaves its gap open.
+//!
+//! The tracker, the poller and the reports for operators all match on the [`TablePlan`] from [`State::plan_for`], so they cannot
+//! disagree. A plan depends only on the state, the configuration and the catalog. A session may still delay it for reasons that only
+//! the session knows, such as the backoff after a failed read, or the unsettled events of a [predecessor](super::replacement).
+
+use super::observe::is_listed;
+use super::{BackfillTarget, Pin, Repair, Source, State, TableEntry};
+use crate::config::{Origin, PostgresConfig};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::failure::Failure;
+use crate::primitives::sabotage::{self, Fault};
+
+/// What the relay does with one table. A table is *held* if the stream stops at its next row, so that the row cannot overtake a gap.
+#[derive(Debug)]
+pub enum TablePlan<'a> {
+    /// The table is not pinned, and is streamed or polled as usual.
+    Current,
+    /// The relay polls, and an ordinary round removes the table's pin.
+    Poll,
+    /// The table is held while a survey measures the target of its backfill.
+    Survey,
+    /// The table is held until it has been backfilled up to this target.
+    Backfill(&'a BackfillTarget),
+    /// The table is held until an operator removes the obstacle, and is then backfilled.
+    ///
+    /// Its new rows cannot be left to the backfill, because only the WAL has deleted rows, dropped values and the commit order. Nor can
+    /// they be parked, because the slot would pass them, and the rows of the gap would be queued behind them.
+    Hold(BackfillObstacle),
+    /// The table keeps streaming, because an automatic backfill would be unsafe. The relay compares its unprocessed rows with the
+    /// streamed ones, and removes the pin if the slot has missed none.
+    Watch(BackfillObstacle),
+    /// The table keeps streaming, and stays pinned. The relay expects no backfill, and cannot compare its rows either.
+    StreamWithGap(BackfillObstacle),
+    /// The table was renamed to a name that is not configured while it had a gap. It is held, because its rows in the slot still carry
+    /// the configured `former_name`.
+    HoldRenamed { former_name: &'a TableName },
+    /// The table is no longer configured, but is polled to its end before the `successor` that has taken its name.
+    Drain { successor: &'a Table },
+    /// The table is no longer configured, and is not read.
+    Unconfigured,
+}
+
+/// Why the backfill of a table does not start. If there are several obstacles, the first in this order is reported.
+#[derive(Debug)]
+pub enum BackfillObstacle {
+    /// The publication does not cover the table.
+    Unpublished,
+    /// The relay's role cannot read all rows.
+    NoSelect,
+    /// Events cannot be built from the table's current columns.
+    Columns(Failure),
+    /// With `origin: none`, a backfill would send rows that the slot filters out, because only the WAL records a row's origin.
+    OriginFilter,
+    /// Without an order column, a backfill would reorder events.
+    NoOrderColumn,
+}
+
+impl State {
+    /// Returns what the relay does with `table`, which is one of the configured or unconfigured tables of `catalog`.
+    pub fn plan_for<'a>(
+        &'a self,
+        source: &PostgresConfig,
+        catalog: &'a Catalog,
+        table: &Table,
+    ) -> TablePlan<'a> {
+        if !catalog.tables.contains_key(&table.oid) {
+            return self.plan_for_unconfigured(source, catalog, table);
+        }
+        let Some(pin) = self.pin_of(table.oid) else { return TablePlan::Current };
+        match (self.checkpoint.source, pin.repair) {
+            (Source::Slot, _) => self.plan_for_gap_in_slot(source, table, pin),
+            // A polling relay attempts every read, and suspends the table if that fails.
+            (Source::Tables, Repair::Poll) => TablePlan::Poll,
+            (Source::Tables, Repair::Backfill | Repair::Requested) => TablePlan::backfill_of(pin),
+        }
+    }
+
+    fn plan_for_gap_in_slot<'a>(
+        &self,
+        source: &PostgresConfig,
+        table: &Table,
+        pin: &'a Pin,
+    ) -> TablePlan<'a> {
+        let has_order_column = table.order_column.is_some();
+        let filters_origin = source.origin == Origin::None;
+
+        // These obstacles prevent even a requested backfill.
+        let obstacle = match table.fingerprint {
+            None => Some(BackfillObstacle::Unpublished),
+            Some(_) => BackfillObstacle::of_unreadable(table),
+        };
+        if let Some(obstacle) = obstacle {
+            // Holding stops the whole stream, so it needs the prospect of a backfill that preserves the order. The origin filter and
+            // the privileges are considered only once the publication covers the table.
+            let expects_backfill = match obstacle {
+                BackfillObstacle::Unpublished => has_order_column,
+                BackfillObstacle::NoSelect if !self.awaits_grant(table) => false,
+                _ => has_order_column && !filters_origin,
+            };
+            // The sabotage lets newer rows overtake the gap.
+            return if expects_backfill && !sabotage::active(Fault::StreamPastBlockedGap) {
+                TablePlan::Hold(obstacle)
+            } else {
+                TablePlan::StreamWithGap(obstacle)
+            };
+        }
+
+        // An unsafe backfill runs only on request. The sabotage starts it without one.
+        if pin.repair == Repair::Requested || sabotage::active(Fault::BackfillUnordered) {
+            TablePlan::backfill_of(pin)
+        } else if filters_origin {
+            TablePlan::Watch(BackfillObstacle::OriginFilter)
+        } else if !has_order_column {
+            TablePlan::Watch(BackfillObstacle::NoOrderColumn)
+        } else {
+            TablePlan::backfill_of(pin)
+        }
+    }
+
+    fn plan_for_unconfigured<'a>(
+        &'a self,
+        source: &PostgresConfig,
+        catalog: &'a Catalog,
+        table: &Table,
+    ) -> TablePlan<'a> {
+        if let Some(successor) = self.waiting_successor(source, catalog, table.oid) {
+            return TablePlan::Drain { successor };
+        }
+        let Some(TableEntry { name, pin, fingerprint, .. }) = self.entry(table.oid) else {
+            return TablePlan::Unconfigured;
+        };
+
+        // When a new table takes over the name, the renamed one is usually removed from the publication after its last insert.
+        // That changes its fingerprint, but the slot has missed no row.
+        let is_replaced = catalog.tables.values().any(|it| it.name == *name);
+        let was_always_covered =
+            is_replaced || fingerprint.is_some() && *fingerprint == table.fingerprint;
+        let has_gap = !was_always_covered || pin.as_ref().is_some_and(|pin| !pin.is_rename_only);
+        let is_streamed = self.checkpoint.source == Source::Slot && is_listed(source, name);
+        // As for a configured table, only a backfill that preserves the order is worth the wait.
+        let must_hold = is_streamed && has_gap && table.order_column.is_some();
+        // The sabotage lets the table's rows stream ahead of the backfill.
+        if must_hold && !sabotage::active(Fault::StreamRenamedGap) {
+            TablePlan::HoldRenamed { former_name: name }
+        } else {
+            TablePlan::Unconfigured
+        }
+    }
+}
+
+impl<'a> TablePlan<'a> {
+    /// Whether the relay backfills the table without an operator, now or after a survey.
+    pub fn will_backfill(&self) -> bool {
+        matches!(self, Self::Survey | Self::Backfill(_))
+    }
+
+    /// Returns the target of the table's backfill, if that can run now.
+    pub fn backfill_target(&self) -> Option<&'a BackfillTarget> {
+        match self {
+            Self::Backfill(target) => Some(*target),
+            _ => None,
+        }
+    }
+
+    /// Returns the next step of a backfill that nothing prevents.
+    fn backfill_of(pin: &'a Pin) -> Self {
+        pin.target.as_ref().map_or(Self::Survey, Self::Backfill)
+    }
+}
+
+impl BackfillObstacle {
+    /// Returns what keeps the relay from reading events from the table with a query, if anything.
+    pub fn of_unreadable(table: &Table) -> Option<Self> {
+        if !table.may_select() {
+            return Some(Self::NoSelect);
+        }
+        table.check_shape().err().map(Self::Columns)
+    }
+}
