@@ -379,6 +379,3 @@ fn backfill_obstacle(
         .fix(fix?),
     )
 }
-
-#[cfg(test)]
-mod comparison;

@@ -179,3 +179,6 @@ impl BackfillObstacle {
         table.check_shape().err().map(Self::Columns)
     }
 }
+
+#[cfg(test)]
+mod tests;

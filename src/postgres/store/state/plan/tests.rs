@@ -1,0 +1,209 @@
+//! States the plan for each kind of table. A case lists the [`Fact`]s in which it differs from the ordinary one: a streaming relay,
+//! and a table that is configured by name, published, readable, has an order column, and is pinned for an automatic backfill.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use self::Fact::{
+    Columnless, FiltersOrigin, HasGrantWait, HasRowSecurity, HasTarget, MatchesPattern, NotGranted,
+    NotPinned, PinnedForPoll, PinnedForRename, Polls, Renamed, Replaced, Requested, Superseded,
+    Unordered, Unpublished,
+};
+use super::*;
+use crate::config::{Config, SourceMode};
+use crate::postgres::store::state::GrantWait;
+use crate::postgres::table::Progress;
+
+const OID: u32 = 1;
+const SUCCESSOR_OID: u32 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fact {
+    Polls,
+    FiltersOrigin,
+    MatchesPattern,
+    Unpublished,
+    NotGranted,
+    HasRowSecurity,
+    /// The table has none of the columns of an event.
+    Columnless,
+    /// The table has no order column.
+    Unordered,
+    NotPinned,
+    PinnedForPoll,
+    PinnedForRename,
+    Requested,
+    HasTarget,
+    HasGrantWait,
+    /// The table now has a name that is not configured.
+    Renamed,
+    /// A new table has taken its former name.
+    Replaced,
+    Superseded,
+}
+
+#[test]
+fn a_gap_in_the_slot_is_surveyed_and_then_backfilled() {
+    assert_plan(&[NotPinned], "Current");
+    assert_plan(&[], "Survey");
+    assert_plan(&[PinnedForPoll], "Survey");
+    assert_plan(&[HasTarget], "Backfill");
+}
+
+#[test]
+fn an_unsafe_backfill_runs_only_on_request() {
+    assert_plan(&[Unordered], "Watch(NoOrderColumn)");
+    assert_plan(&[FiltersOrigin, HasTarget], "Watch(OriginFilter)");
+    assert_plan(&[FiltersOrigin, Unordered], "Watch(OriginFilter)");
+    assert_plan(&[FiltersOrigin, Unordered, Requested], "Survey");
+}
+
+#[test]
+fn a_table_is_held_until_its_first_obstacle_is_removed() {
+    assert_plan(&[Unpublished, NotGranted, Columnless], "Hold(Unpublished)");
+    assert_plan(&[NotGranted, Columnless], "Hold(NoSelect)");
+    assert_plan(&[Columnless], "Hold(Columns");
+    assert_plan(&[Columnless, Requested, HasTarget], "Hold(Columns");
+}
+
+#[test]
+fn a_table_is_not_held_for_a_backfill_that_would_be_unsafe() {
+    assert_plan(&[Unordered, Unpublished], "StreamWithGap(Unpublished)");
+    assert_plan(&[Unordered, NotGranted, Requested], "StreamWithGap(NoSelect)");
+    assert_plan(&[FiltersOrigin, NotGranted], "StreamWithGap(NoSelect)");
+    assert_plan(&[FiltersOrigin, Columnless], "StreamWithGap(Columns");
+}
+
+#[test]
+fn a_table_is_held_only_for_a_grant_that_is_expected() {
+    assert_plan(&[NotGranted, MatchesPattern, HasGrantWait], "Hold(NoSelect)");
+    assert_plan(&[NotGranted, MatchesPattern], "StreamWithGap(NoSelect)");
+    assert_plan(&[HasRowSecurity], "StreamWithGap(NoSelect)");
+}
+
+#[test]
+fn an_unpublished_table_is_held_whatever_the_origin_and_the_privileges() {
+    assert_plan(&[Unpublished, FiltersOrigin, HasRowSecurity], "Hold(Unpublished)");
+}
+
+#[test]
+fn a_polling_relay_attempts_every_read() {
+    assert_plan(&[Polls, NotPinned], "Current");
+    assert_plan(&[Polls, PinnedForPoll, NotGranted], "Poll");
+    assert_plan(&[Polls, Unpublished, NotGranted, Columnless, Unordered], "Survey");
+    assert_plan(&[Polls, Requested, HasTarget], "Backfill");
+}
+
+#[test]
+fn a_renamed_table_is_held_only_if_it_has_a_gap() {
+    assert_plan(&[Renamed], "HoldRenamed");
+    assert_plan(&[Renamed, Replaced, Superseded], "HoldRenamed");
+    assert_plan(&[Renamed, PinnedForRename], "Unconfigured");
+    assert_plan(&[Renamed, PinnedForRename, Unpublished], "HoldRenamed");
+    assert_plan(&[Renamed, PinnedForRename, Unpublished, Replaced], "Unconfigured");
+}
+
+#[test]
+fn a_renamed_table_is_held_only_if_it_is_streamed_by_name_and_has_an_order_column() {
+    assert_plan(&[Renamed, Polls], "Unconfigured");
+    assert_plan(&[Renamed, MatchesPattern], "Unconfigured");
+    assert_plan(&[Renamed, Unordered], "Unconfigured");
+}
+
+#[test]
+fn a_polling_relay_drains_a_replaced_table_until_it_is_superseded() {
+    assert_plan(&[Polls, Renamed, Replaced], "Drain");
+    assert_plan(&[Polls, Renamed, Replaced, Superseded], "Unconfigured");
+}
+
+/// Asserts that the `Debug` text of the plan starts with `expected`.
+#[track_caller]
+fn assert_plan(facts: &[Fact], expected: &str) {
+    let source = source_with(facts);
+    let mut catalog = Catalog::of([]);
+    add_table(&mut catalog, &source, OID, facts);
+    if facts.contains(&Replaced) {
+        add_table(&mut catalog, &source, SUCCESSOR_OID, &[]);
+    }
+
+    let state = state_with(facts);
+    let plan = format!("{:?}", state.plan_for(&source, &catalog, catalog.get(OID).unwrap()));
+    assert!(plan.starts_with(expected), "expected {expected}, but the plan is {plan}");
+}
+
+fn source_with(facts: &[Fact]) -> PostgresConfig {
+    let table = if facts.contains(&MatchesPattern) { "public.out*" } else { "public.outbox" };
+    let text = format!("source: {{postgres: {{url: unused, slot: orders, tables: ['{table}']}}}}");
+    let config = Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap();
+    PostgresConfig {
+        mode: if facts.contains(&Polls) { SourceMode::Table } else { SourceMode::Wal },
+        origin: if facts.contains(&FiltersOrigin) { Origin::None } else { Origin::Any },
+        ..config.source.postgres().unwrap().clone()
+    }
+}
+
+fn add_table(catalog: &mut Catalog, source: &PostgresConfig, oid: u32, facts: &[Fact]) {
+    let has = |fact| facts.contains(&fact);
+    let mut names = vec!["seq"];
+    if !has(Columnless) {
+        names.extend(["id", "aggregate_type", "aggregate_id", "type", "payload"]);
+    }
+    let column = |(name, number): (&str, i16)| {
+        json!({
+            "name": name, "number": number, "own_type": "", "is_short": false, "type_oid": 25, "is_nullable": true,
+            "is_custom": false, "category": "S", "is_computed": false,
+        })
+    };
+    let columns = Vec::from_iter(names.into_iter().zip(1..).map(column));
+    let name = if has(Renamed) { "archive" } else { "outbox" };
+    let description = json!({
+        "oid": oid, "name": {"schema": "public", "table": name}, "members": [oid], "is_configured": !has(Renamed),
+        "is_partitioned": false, "is_granted": !has(NotGranted), "hides_rows": has(HasRowSecurity),
+        "columns": columns, "unordered_sequences": [],
+    });
+    catalog.add(source, &description.to_string()).unwrap();
+
+    let tables = if has(Renamed) { &mut catalog.unconfigured } else { &mut catalog.tables };
+    let table = Arc::make_mut(tables.get_mut(&oid).unwrap());
+    table.fingerprint = (!has(Unpublished)).then(|| "published".to_owned());
+    table.order_column = (!has(Unordered)).then(|| "seq".to_owned());
+}
+
+fn state_with(facts: &[Fact]) -> State {
+    let has = |fact| facts.contains(&fact);
+    let repair = if has(PinnedForPoll) {
+        Repair::Poll
+    } else if has(Requested) {
+        Repair::Requested
+    } else {
+        Repair::Backfill
+    };
+    let target = BackfillTarget {
+        progress: Progress::default(),
+        range: Some((1, 9)),
+        has_unordered: false,
+        repeats_keys: false,
+        writers_before: 0,
+        rows: None,
+        leftovers: None,
+    };
+    let pin = Pin {
+        is_rename_only: has(PinnedForRename),
+        target: has(HasTarget).then_some(target),
+        grant_wait: has(HasGrantWait).then_some(GrantWait::Undecided),
+        ..Pin::new(repair, "a reason")
+    };
+    let entry = TableEntry {
+        name: TableName { schema: "public".to_owned(), table: "outbox".to_owned() },
+        pin: (!has(NotPinned)).then_some(pin),
+        fingerprint: Some("published".to_owned()),
+        is_superseded: has(Superseded),
+        ..TableEntry::default()
+    };
+
+    let mut state = State::default();
+    state.checkpoint.source = if has(Polls) { Source::Tables } else { Source::Slot };
+    state.registry_mut().tables.insert(OID, entry);
+    state
+}
