@@ -39,6 +39,8 @@ const MIN_RETENTION: Duration = Duration::from_secs(60);
 pub struct TableConfig {
     pub schema: String,
     pub table: String,
+    /// The pattern that these settings were written for, as `schema.table`. It is `None` if the table is listed by name.
+    pub pattern: Option<String>,
     /// The column or constant for each role that the configuration assigns explicitly, keyed by a name in [`ROLES`].
     pub columns: BTreeMap<String, ColumnConfig>,
     pub former_columns: FormerColumns,
@@ -141,6 +143,7 @@ impl Default for TableConfig {
         Self {
             schema: "public".to_owned(),
             table: "outbox".to_owned(),
+            pattern: None,
             columns: BTreeMap::new(),
             former_columns: FormerColumns::new(),
             order_by: Vec::new(),
@@ -217,6 +220,7 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
     let table = TableConfig {
         schema,
         table,
+        pattern: None,
         columns,
         former_columns,
         order_by,

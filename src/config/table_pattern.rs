@@ -33,7 +33,8 @@ impl TablePattern {
         };
         let schema = compile(&settings.schema, schema_has_wildcard)?;
         let table = compile(&settings.table, table_has_wildcard)?;
-        Ok(Self { settings, schema, table })
+        let pattern = Some(format!("{}.{}", settings.schema, settings.table));
+        Ok(Self { settings: TableConfig { pattern, ..settings }, schema, table })
     }
 
     pub fn matches(&self, schema: &str, table: &str) -> bool {

@@ -11,6 +11,7 @@
 //! | `drain` | Checks that the slot can be drained before a switch to polling |
 //! | `table` | Checks the tables in WAL mode. [`PreflightPurpose`] says whether that is for a relay's start or a stricter validation |
 //! | `large_object` | Warns about payload columns that only refer to large objects |
+//! | `migrations` | Tells `check` which events wait, or can come to wait, because of a migration of their table's columns |
 //! | `slot` | Checks the slot and the stored state, and decides from them whether and how the relay can start |
 //! | `polling` | Checks the privileges, indexes, ordering and stored state that polling needs |
 //! | `publication_need` | Determines whether a trial must create or extend its publication, and whether it may |
@@ -22,6 +23,7 @@ pub mod login;
 pub mod drain;
 pub mod table;
 pub mod large_object;
+mod migrations;
 mod slot;
 pub mod polling;
 mod publication_need;
@@ -256,6 +258,9 @@ impl Preflight {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
             self.findings
                 .extend(gaps.into_iter().map(|gap| slot::gap_finding(&stored.row.slot, gap)));
+            self.findings.extend(migrations::check_table_rows(state, catalog));
+            let parked = migrations::check_parked_events(context, &stored.row.slot, catalog);
+            self.findings.extend(Box::pin(parked).await);
         }
         Ok(())
     }

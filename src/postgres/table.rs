@@ -56,8 +56,8 @@ pub use self::catalog::Catalog;
 pub use self::catalog_cache::CatalogCache;
 use self::column::TableColumn;
 pub use self::digest::{Digests, digest, digest_columns};
-pub use self::history::ColumnHistory;
 use self::history::ColumnResolver;
+pub use self::history::{ColumnHistory, EventColumn};
 pub use self::index::Index;
 pub use self::leftovers::Leftovers;
 pub use self::mentions::mentions;
@@ -191,6 +191,16 @@ impl Table {
 
     pub fn has_column(&self, name: &str) -> bool {
         self.column(name).is_some()
+    }
+
+    /// Returns the `attnum` of each column, which tells it from an earlier column of the same name.
+    pub fn column_numbers(&self) -> impl Iterator<Item = i16> {
+        self.columns.iter().map(|column| column.number)
+    }
+
+    /// Whether the table has the column `name`, and it is `NOT NULL`.
+    pub fn rejects_null(&self, name: &str) -> bool {
+        self.column(name).is_some_and(|column| !column.is_nullable)
     }
 
     pub fn has_nullable_order(&self) -> bool {

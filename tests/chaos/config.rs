@@ -95,7 +95,8 @@ impl Walk<'_> {
         // Spans and alerts are enabled so that the walk can search them for leaked payloads. These settings are used only in walks
         // without an earlier release, which is exactly when `has_schedule` is true.
         if self.has_schedule() {
-            route["trace_context"] = json!({"column": "trace", "optional": true});
+            // A logical message has no such column.
+            route["trace_context"] = json!({"column": "trace", "optional": self.scenario.messages});
             alert_rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
         }
 

@@ -121,6 +121,9 @@ impl Postgres {
         // Decide whether this session writes receipts, and set or clear the receipt horizon to match.
         self.receipts.prepare(session, source, &mut view).await?;
         log_state_changes(context, &view);
+        if let Some(stored) = view.stored.current_state() {
+            stored.warn_of_column_migrations(&view.catalog);
+        }
 
         // Store the state under a new epoch. A stream needs no lease, because it holds the slot.
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE_DURATION };

@@ -10,7 +10,7 @@
 //! | `cursor` | Decides where in the table's index a round starts to scan, to skip the dead entries of moved rows |
 //! | `pace` | Limits how many rows are moved in each interval, so that they do not delay the application's other events |
 //! | `table` | Describes a schedule table, and lists the existing ones. A table is *orphaned* if its outbox was renamed or dropped |
-//! | `observation` | Infers from the catalog which columns were dropped before `history` first recorded the table, or around a dump and restore |
+//! | `observation` | Reads a schedule table's columns from the catalog, and recognizes them after a dump and restore |
 //! | `history` | Records a schedule table's columns, to notice when a migration drops one |
 //! | `lost_values` | Finds the due rows whose values a migration has destroyed, which must not be moved |
 //! | `setup` | Builds the statements with which `init` creates or repairs a schedule table |

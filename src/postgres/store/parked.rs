@@ -43,7 +43,7 @@ mod listing;
 
 pub use copy_filter::CopyFilter;
 pub use holder::{EPOCH_LOST, EpochHolder};
-pub use inquiry::{UndeliveredGroup, blocking_event, undelivered_before};
+pub use inquiry::{UndeliveredGroup, blocking_event, undelivered_before, waiting_shapes};
 pub use keys::{StoredIdentity, stored_identities};
 pub use listing::{list_events, list_queues};
 pub use operator::{check_unambiguous, find, requeue, show, skip};

@@ -24,6 +24,7 @@
 //! | `repeat` | Remembers a completed backfill as a [`ClosedGap`], and repeats it if its overlap may leave a key on an old event |
 //! | `predicate` | Translates the state into SQL conditions, such as the one for processed rows |
 //! | `renamed_columns` | Keeps stored SQL conditions working after their columns were renamed |
+//! | `replaced_columns` | Says how far the relay has caught up with the migrations that replace a table's columns |
 //! | `partitions` | Preserves the progress of a polled partition that is detached from its table |
 //! | `replacement` | Decides how the events of a table that was renamed aside precede those of the one that has taken its name |
 //! | `horizon`, `exemption` | Record which rows need no receipt |
@@ -37,6 +38,7 @@ mod horizon;
 mod exemption;
 mod renamed_columns;
 mod predicate;
+mod replaced_columns;
 mod partitions;
 mod replacement;
 mod observe;

@@ -76,15 +76,6 @@ struct TableDescription {
     /// The server's next transaction ID.
     #[serde(default)]
     next_xid: u64,
-    /// The server's time, in microseconds since 1970.
-    #[serde(default)]
-    now_micros: i64,
-    /// The transactions that last rewrote the table or its partitions.
-    #[serde(default)]
-    rewrite_xids: Vec<u32>,
-    /// The `relfilenode` of the table and of each partition, unless it is still the original one.
-    #[serde(default)]
-    rewritten_files: Vec<u32>,
     /// Whether `pgoutbox.relay` can hold column histories, and the connected role may read it.
     #[serde(default)]
     may_read_state: bool,
@@ -391,30 +382,9 @@ impl TableDescription {
                 .iter()
                 .filter_map(|it| Some((it.number, it.constant_default()?)))
                 .collect(),
-            computed_defaults: self
-                .columns
-                .iter()
-                .filter(|it| it.has_computed_default())
-                .map(|it| it.number)
-                .collect(),
-            rewrite_xids: self.rewrite_xids.clone(),
-            rewritten_files: self.rewritten_files.iter().copied().collect(),
-            generated: self
-                .columns
-                .iter()
-                .filter(|it| it.is_generated())
-                .map(|it| it.number)
-                .collect(),
-            xid_column: self.columns.iter().find(|it| it.is_xid_column()).map(|it| it.number),
-            altered_by_xid: self
-                .columns
-                .iter()
-                .filter_map(|it| Some((it.number, it.altered_by_xid?)))
-                .collect(),
             last_number: self.last_column_number,
             has_children: self.members.len() > 1,
             next_xid: self.next_xid,
-            now_micros: self.now_micros,
         }
     }
 

@@ -48,8 +48,6 @@ pub(super) struct TableColumn {
     default: Option<String>,
     /// The text of `attmissingval`, which is the column's value in the rows that are older than it.
     pub(super) fast_default: Option<String>,
-    /// The transaction that added the column or last altered it.
-    pub(super) altered_by_xid: Option<u32>,
     /// `pg_type.typcategory`.
     pub(super) category: char,
     /// The type modifier (`atttypmod`), which encodes a length or precision.
@@ -89,12 +87,6 @@ impl TableColumn {
         // PostgreSQL prints an operator's expression in parentheses, so only a literal starts with a quote.
         let (text, _type_name) = default.strip_prefix('\'')?.rsplit_once("'::")?;
         Some(text.replace("''", "'"))
-    }
-
-    /// Whether the default is an expression such as `gen_random_uuid()`, whose results look like any other value.
-    pub(super) fn has_computed_default(&self) -> bool {
-        let has_default = self.default.as_ref().is_some_and(|it| !it.starts_with("NULL::"));
-        has_default && !self.is_generated() && self.constant_default().is_none()
     }
 
     pub(super) fn is_generated(&self) -> bool {

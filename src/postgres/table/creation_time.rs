@@ -15,7 +15,7 @@ const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 /// The fractional digits of a timestamp column that declares no precision.
 const DEFAULT_TIMESTAMP_PRECISION: i32 = 6;
 /// How far a local time can be ahead of UTC: 14 hours.
-pub(super) const MAX_UTC_OFFSET_MICROS: i64 = 14 * 3_600_000_000;
+const MAX_UTC_OFFSET_MICROS: i64 = 14 * 3_600_000_000;
 
 /// The column that says when a row was inserted.
 #[derive(Clone, Debug)]

@@ -35,20 +35,6 @@ SELECT class.oid::bigint, wanted.is_configured,
         = (SELECT xmin FROM pg_attribute WHERE attrelid = class.oid AND attnum = -1)) IS FALSE AS is_published_late,
        row_security_active(class.oid) AS hides_rows,
        class.relnatts AS last_column_number, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) AS next_xid,
-       (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now_micros,
-       -- When ALTER TABLE rewrites a table, it creates a new TOAST table. Without one, the rebuilt indexes are the only trace.
-       ARRAY(
-           SELECT DISTINCT written.xid::text::bigint
-           FROM pg_class AS heap
-           CROSS JOIN LATERAL (
-               SELECT xmin AS xid FROM pg_attribute WHERE attrelid = heap.reltoastrelid AND attnum = -1
-               UNION ALL
-               SELECT (SELECT rebuilt.xmin FROM pg_class AS rebuilt WHERE rebuilt.oid = indexrelid)
-               FROM pg_index WHERE indrelid = heap.oid AND heap.reltoastrelid = 0) AS written
-           WHERE heap.oid = ANY (tree.members) AND heap.relfilenode NOT IN (0, heap.oid)
-             AND NOT written.xid = (SELECT own.xmin FROM pg_attribute AS own WHERE own.attrelid = heap.oid AND own.attnum = -1)) AS rewrite_xids,
-       ARRAY(SELECT heap.relfilenode::bigint FROM pg_class AS heap
-             WHERE heap.oid = ANY (tree.members) AND heap.relfilenode NOT IN (0, heap.oid)) AS rewritten_files,
        -- The stored state may be missing, have an old format or be closed to this role, and an error would abort the caller's transaction.
        (SELECT count(*) = 2 FROM pg_class AS state JOIN pg_attribute ON attrelid = state.oid AND attname IN ('resend', 'epoch')
         WHERE state.relname = 'relay' AND state.relnamespace = to_regnamespace('pgoutbox')
@@ -64,7 +50,6 @@ SELECT class.oid::bigint, wanted.is_configured,
                        UNION ALL SELECT own.typbasetype, own.typtypmod FROM base JOIN pg_type AS own ON own.oid = base.next)
                    SELECT nullif(max(typtypmod), -1) FROM base) END,
                'is_computed', attidentity <> '' OR attgenerated <> '',
-               'altered_by_xid', pg_attribute.xmin::text::bigint,
                -- A partitioned table has no rows, so only its partitions record this value.
                'fast_default', CASE WHEN atthasmissing THEN array_to_string(attmissingval, '') WHEN class.relkind = 'p' THEN (
                    SELECT array_to_string(own.attmissingval, '') FROM pg_attribute AS own

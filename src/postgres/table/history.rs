@@ -6,10 +6,10 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `used` | Lists the column names that the configuration refers to |
+//! | `used` | Lists the column names that the configuration refers to, and which of them are vital |
 //! | `numbering` | Finds the numbers of a streamed or parked row's columns, of which only the names are known |
 //! | `binding` | Finds the row's column for each configured name, or the reason to hold the row |
-//! | `lost_values` | Finds the table's rows whose values a migration has not copied to a replacement column |
+//! | `replacement` | Decides whether a row that is read from the table must wait, because a replaced column may lack its value |
 //! | `advice` | Words those reasons and their fixes |
 //! | `stored` | Reads the stored histories |
 
@@ -17,9 +17,8 @@ mod used;
 mod numbering;
 mod advice;
 mod binding;
-mod lost_values;
+mod replacement;
 mod stored;
-mod replaced;
 #[cfg(test)]
 mod tests;
 
@@ -28,14 +27,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::binding::ColumnResolver;
-pub(super) use self::lost_values::TableRow;
+pub use self::binding::EventColumn;
 pub(super) use self::stored::StoredHistories;
 use self::used::UsedName;
 use crate::config::FormerColumns;
 use crate::outbox::{Column, Role};
-
-/// Rows have 32-bit transaction IDs, which can be compared only within a limited distance.
-const MAX_COMPARABLE_XID_AGE: u64 = 1 << 30;
 
 /// What the relay has observed of one table's columns. It is stored as JSON, so the field names must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -51,44 +47,23 @@ pub struct ColumnHistory {
     last_original_number: Option<i16>,
     /// The column that each name in the configuration means.
     uses: BTreeMap<String, i16>,
-    /// The same for the names that only earlier configurations had.
+    /// The same for the names that only earlier configurations had, and for the optional ones whose columns were dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     former_uses: BTreeMap<String, i16>,
     /// The latest type OID of each column on which events have ever depended, as opposed to a status column, for example.
     event_columns: BTreeMap<i16, u32>,
     /// The columns that came into use in place of another, each with the server's next transaction ID when the relay noticed that.
-    /// In an older row, their NULL may stand for a value that the migration has not copied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     replaced_at: BTreeMap<i16, u64>,
-    /// For each of those columns, the server's time when the relay noticed that, in microseconds since 1970. Scheduled rows are
-    /// compared with this time, because rescheduling a row changes its transaction ID.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    replaced_at_micros: BTreeMap<i16, i64>,
     /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
-    /// For each column in `replaced_at`, the server's time when the relay noticed the switch to it, or the later drop of a column that
-    /// it had displaced, in microseconds since 1970. Earlier releases did not record this. Their completed replacements need no
-    /// evidence of a row's age, so that an upgrade holds no events.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    completed_at_micros: BTreeMap<i16, i64>,
     /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     initial_defaults: BTreeMap<i16, String>,
     /// Every constant default that an added or replacement column was seen to have. Rows keep a default after it is changed or dropped.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     observed_defaults: BTreeMap<i16, BTreeSet<String>>,
-    /// The added or replacement columns in which a default cannot be told from a copied value. They have had a computed default, or
-    /// the table was rewritten before the relay first saw them.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    unknown_defaults: BTreeSet<i16>,
-    /// The value of [`CurrentColumns::rewritten_files`] at the last observation. A new `relfilenode` reveals a rewrite since then.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    rewritten_files: BTreeSet<u32>,
-    /// The latest definition of each added or replacement column. A replacement that an earlier release accepted has none, and
-    /// needs no proof of its keys, so that an upgrade holds no events.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    definitions: BTreeMap<i16, ObservedDefinition>,
     /// The setting `former_columns` as last seen. Only a changed entry resolves an ambiguous name, so that an entry which was
     /// written for one migration does not silently decide the next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -107,14 +82,6 @@ struct ObservedDrop {
     last_number: i16,
 }
 
-/// When the relay first found a column defined as it is now.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-struct ObservedDefinition {
-    altered_by_xid: u32,
-    /// The server's next transaction ID. Every row that was written under another definition is older.
-    next_xid: u64,
-}
-
 /// A table's columns as the catalog has them now.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CurrentColumns {
@@ -127,26 +94,12 @@ pub(super) struct CurrentColumns {
     pub(super) fast_defaults: BTreeMap<i16, String>,
     /// The text of each current default that is a literal.
     pub(super) constant_defaults: BTreeMap<i16, String>,
-    /// The columns whose current default is any other expression.
-    pub(super) computed_defaults: Vec<i16>,
-    /// The transactions that last rewrote the table or its partitions, which made them the `xmin` of every row.
-    pub(super) rewrite_xids: Vec<u32>,
-    /// The `relfilenode` of the table and of each partition, unless it is still the original one. This also reveals `VACUUM FULL`.
-    pub(super) rewritten_files: BTreeSet<u32>,
-    /// The generated columns, which cannot have had a default.
-    pub(super) generated: Vec<i16>,
-    /// The column that records the inserting transaction.
-    pub(super) xid_column: Option<i16>,
-    /// The transaction that added each column or last altered it.
-    pub(super) altered_by_xid: BTreeMap<i16, u32>,
     /// The highest number that the table has ever assigned.
     pub(super) last_number: i16,
     /// Whether the table has partitions or inheritance children, whose columns can be in another order.
     pub(super) has_children: bool,
     /// The server's next transaction ID.
     pub(super) next_xid: u64,
-    /// The server's time, in microseconds since 1970.
-    pub(super) now_micros: i64,
 }
 
 impl CurrentColumns {
@@ -204,11 +157,6 @@ impl ColumnHistory {
         original_columns.filter(|number| self.has_had_name(**number, name)).count() > 1
     }
 
-    /// Whether the definition of any added or replacement column is recorded.
-    pub fn has_definitions(&self) -> bool {
-        !self.definitions.is_empty()
-    }
-
     /// Whether more than one column has had `name`, including the dropped ones.
     pub fn was_name_reused(&self, name: &str) -> bool {
         self.names.keys().filter(|number| self.has_had_name(**number, name)).count() > 1
@@ -264,7 +212,8 @@ impl ColumnHistory {
             }
         }
 
-        for UsedName { name, purpose, .. } in used {
+        for used_name in used {
+            let UsedName { name, purpose, .. } = used_name;
             let is_decided = !purpose.affects_events()
                 || former_columns.get(name) != self.former_columns.get(name);
             let number = match current.number_of(name) {
@@ -276,7 +225,9 @@ impl ColumnHistory {
                     .reassigned_column(name, current, former_columns)
                     .or_else(|| self.previous_column(name, current)),
             };
-            if let Some(number) = number {
+            if let Some(number) = number
+                && (current.contains(number) || !used_name.is_optional())
+            {
                 next.uses.insert(name.clone(), number);
                 if purpose.affects_events() {
                     next.event_columns
@@ -289,35 +240,12 @@ impl ColumnHistory {
 
         next.record_replacements(self, current);
         next.record_displacements(self, current, used);
-        for (number, xid) in &next.replaced_at {
-            if self.replaced_at.get(number) != Some(xid) {
-                next.replaced_at_micros.insert(*number, current.now_micros);
-            }
-            if self.completed_at(*number) != next.completed_at(*number) {
-                next.completed_at_micros.insert(*number, current.now_micros);
+        for (number, default) in &current.constant_defaults {
+            if next.was_added(*number) || next.replaced_at.contains_key(number) {
+                next.observed_defaults.entry(*number).or_default().insert(default.clone());
             }
         }
-        next.record_definitions(self, current);
-        next.record_defaults(self, current);
         next
-    }
-
-    fn record_defaults(&mut self, previous: &Self, current: &CurrentColumns) {
-        let was_rewritten = !current.rewritten_files.is_subset(&previous.rewritten_files);
-        self.rewritten_files.clone_from(&current.rewritten_files);
-        for number in self.definitions.keys() {
-            if let Some(default) = current.constant_defaults.get(number) {
-                self.observed_defaults.entry(*number).or_default().insert(default.clone());
-            }
-            let may_be_forgotten = was_rewritten
-                && self.was_added(*number)
-                && !previous.names.contains_key(number)
-                && !current.fast_defaults.contains_key(number)
-                && !current.generated.contains(number);
-            if may_be_forgotten || current.computed_defaults.contains(number) {
-                self.unknown_defaults.insert(*number);
-            }
-        }
     }
 
     /// Returns the server's next transaction ID when the relay noticed the latest step of a replacement: the switch to the column
@@ -328,32 +256,19 @@ impl ColumnHistory {
         Some(drops.map(|it| it.next_xid).fold(replaced_at, u64::max))
     }
 
-    /// Whether the relay saw the replacement column `number` while the old column still existed.
-    fn was_seen_beside_old_column(&self, number: i16) -> bool {
-        let is_later_drop = |drop: &ObservedDrop| {
-            self.replaced_at.get(&number) == Some(&drop.next_xid) && number <= drop.last_number
-        };
-        self.displaced.contains_key(&number) || self.dropped.values().any(is_later_drop)
+    /// Returns the server's next transaction ID when the relay noticed the latest step of any replacement, if there was one.
+    pub fn last_replacement_xid(&self) -> Option<u64> {
+        self.replaced_at.keys().filter_map(|number| self.completed_at(*number)).max()
     }
 
-    fn record_definitions(&mut self, previous: &Self, current: &CurrentColumns) {
-        for (&number, &altered_by_xid) in &current.altered_by_xid {
-            let is_new = match self.definitions.get(&number) {
-                Some(known) => known.altered_by_xid != altered_by_xid,
-                None if previous.replaced_at.contains_key(&number)
-                    || previous.displaced.contains_key(&number) =>
-                {
-                    false
-                }
-                None => self.was_added(number) || self.replaced_at.contains_key(&number),
-            };
-            if is_new {
-                self.definitions.insert(
-                    number,
-                    ObservedDefinition { altered_by_xid, next_xid: current.next_xid },
-                );
-            }
-        }
+    /// Returns the columns that the column `number` may have replaced: those that it has displaced, and those of the events that were
+    /// dropped when it came into use.
+    fn replaced_by(&self, number: i16) -> impl Iterator<Item = i16> {
+        let replaced_at = self.replaced_at.get(&number);
+        self.event_columns.keys().copied().filter(move |old| {
+            self.displaced_by(number).contains(old)
+                || self.dropped.get(old).is_some_and(|drop| Some(&drop.next_xid) == replaced_at)
+        })
     }
 
     /// Returns the successor that `former_columns` declares for `name`, if the column of `name` has taken another column's configured
@@ -374,7 +289,7 @@ impl ColumnHistory {
         is_declared.then_some(*previous_owner)
     }
 
-    /// Records the columns that have taken over from one that still exists, either under its name or as a new part of the key.
+    /// Records the columns that have taken over from one that still exists, either under its name, or as the key, ID or payload.
     fn record_displacements(
         &mut self,
         previous: &Self,
@@ -395,10 +310,11 @@ impl ColumnHistory {
             // A switch to a column that the table has always had is a choice of another key, unless it is declared as a replacement.
             let may_be_replacement =
                 self.was_added(number) || self.former_columns.contains_key(&used.name);
-            let is_new_in_key = used.is_in_key && !previous.event_columns.contains_key(&number);
+            let is_newly_needed = (used.is_in_key || used.purpose.is_essential())
+                && !previous.event_columns.contains_key(&number);
             let mut displaced: Vec<i16> = match previous.uses.get(&used.name) {
                 Some(old) if *old != number => vec![*old],
-                _ if is_new_in_key && may_be_replacement => {
+                _ if is_newly_needed && may_be_replacement => {
                     previous.uses.values().copied().collect()
                 }
                 _ => continue,
@@ -447,11 +363,11 @@ impl ColumnHistory {
             if let Some(replaced_at) =
                 dropped_at.or(is_new_under_used_name.then_some(current.next_xid))
             {
-                self.replaced_at.insert(*number, replaced_at);
+                // An entry that was written for an earlier migration must not make this one look older.
+                let latest = self.replaced_at.entry(*number).or_default();
+                *latest = replaced_at.max(*latest);
             }
         }
-        self.replaced_at
-            .retain(|_, replaced_at| current.next_xid < *replaced_at + MAX_COMPARABLE_XID_AGE);
     }
 
     /// Whether the column was added after the history began.
@@ -536,13 +452,6 @@ impl ColumnHistory {
             uses.iter().map(|(name, old)| (name.clone(), renumber(old))).collect()
         };
 
-        let mut unknown_defaults: BTreeSet<i16> =
-            self.unknown_defaults.iter().map(renumber).collect();
-        if is_restored {
-            // Like a rewrite, a dump loses the initial defaults of the columns that the relay has yet to see.
-            let is_unseen = |number: &i16| new_numbers.values().all(|it| it != number);
-            unknown_defaults.extend(current.by_number.keys().copied().filter(is_unseen));
-        }
         Self {
             names: self.names.iter().map(|(old, names)| (renumber(old), names.clone())).collect(),
             dropped: BTreeMap::new(),
@@ -555,16 +464,11 @@ impl ColumnHistory {
                 .collect(),
             uses: renumber_uses(&self.uses),
             former_uses: renumber_uses(&self.former_uses),
-            // The copied rows have new transaction IDs, so any of them may precede the drop.
+            // The stored transaction IDs may be another server's.
             replaced_at: self
                 .replaced_at
                 .keys()
                 .map(|old| (renumber(old), current.next_xid))
-                .collect(),
-            replaced_at_micros: self
-                .replaced_at_micros
-                .iter()
-                .map(|(old, micros)| (renumber(old), *micros))
                 .collect(),
             displaced: self
                 .displaced
@@ -582,19 +486,6 @@ impl ColumnHistory {
                 .observed_defaults
                 .iter()
                 .map(|(old, defaults)| (renumber(old), defaults.clone()))
-                .collect(),
-            unknown_defaults,
-            rewritten_files: current.rewritten_files.clone(),
-            completed_at_micros: self
-                .completed_at_micros
-                .iter()
-                .map(|(old, micros)| (renumber(old), *micros))
-                .collect(),
-            // No transaction has the ID 0, so the next observation renews these.
-            definitions: self
-                .definitions
-                .keys()
-                .map(|old| (renumber(old), ObservedDefinition::default()))
                 .collect(),
             former_columns: self.former_columns.clone(),
             confirmed: renumber_uses(&self.confirmed),

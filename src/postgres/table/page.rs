@@ -19,7 +19,6 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::column::{TableColumn, ValueLength};
-use super::history::TableRow;
 use super::{ServerRun, Table};
 use crate::outbox::{MISSING_COLUMN_CODE, OutboxEvent, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
@@ -41,14 +40,13 @@ const FIRST_VALUE_INDEX: usize = 2;
 
 // A result row of `page_sql` has this layout, where n is the table's number of columns:
 //
-//   0      1               2 to n + 1   n + 2           n + 3            n + 4      n + 5
-//   place  transaction ID  the values   their lengths   selected count   identity   xmin
+//   0      1               2 to n + 1   n + 2           n + 3            n + 4
+//   place  transaction ID  the values   their lengths   selected count   identity
 //
-// These are the offsets from n of the last four columns.
+// These are the offsets from n of the last three columns.
 const VALUE_LENGTHS_OFFSET: usize = 2;
 const SELECTED_COUNT_OFFSET: usize = 3;
 const IDENTITY_OFFSET: usize = 4;
-const XMIN_OFFSET: usize = 5;
 
 /// The query for one page.
 #[derive(Debug)]
@@ -60,8 +58,9 @@ pub struct PageQuery {
     pub statement_limits: Limits,
     /// Whether the rows will be sent. The read then fails if a migration has dropped a value that one of them needs.
     pub is_for_delivery: bool,
-    /// Whether an operator has asked to send the rows again, with the keys that they have now.
-    pub is_resend: bool,
+    /// The rows were committed after the server's next transaction ID had this value, so no earlier migration has dropped their values.
+    /// The default, 0, is for rows of any age.
+    pub caught_up_xid: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +114,7 @@ impl PageQuery {
             extra: "NULL".to_owned(),
             statement_limits: Limits::PAGE,
             is_for_delivery: true,
-            is_resend: false,
+            caught_up_xid: 0,
         }
     }
 
@@ -128,7 +127,7 @@ impl PageQuery {
         server_run: Option<&ServerRun>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, statement_limits, is_for_delivery, is_resend } = self;
+        let Self { rows, extra, statement_limits, is_for_delivery, caught_up_xid } = self;
         let doing = format!("polling `{}`", table.name);
         // Each entry is a column's `attnum`, name and declared type, in the form that the query below builds from the catalog.
         let expected_columns: Vec<_> = table
@@ -153,7 +152,6 @@ impl PageQuery {
 
         // Rows are converted while the server sends the next ones. The checks come last.
         let mut page = RowPage::default();
-        let mut xmins: Vec<Option<u32>> = Vec::new();
         let mut checks = None;
         let mut all_rows_parsed = true;
         let on_row = |row: &SimpleQueryRow| {
@@ -167,8 +165,6 @@ impl PageQuery {
                 page.selected_count =
                     selected_count.and_then(|count| count.parse().ok()).unwrap_or(0);
                 page.rows.push(polled);
-                let xmin = row.get(table.columns.len() + XMIN_OFFSET);
-                xmins.push(xmin.and_then(|it| it.parse().ok()));
             } else {
                 all_rows_parsed = false;
             }
@@ -190,15 +186,10 @@ impl PageQuery {
             if let Some(hold) = &table.shape.bindings.hold {
                 return Err(hold.to_failure().code(MISSING_COLUMN_CODE));
             }
-            let rows = page.rows.iter().zip(xmins).map(|(row, xmin)| TableRow {
-                xid: row.xid,
-                xmin,
-                tuple: &row.event.tuple,
-            });
+            let rows = page.rows.iter().map(|row| &row.event.tuple);
             table
                 .resolver
-                .check_for_lost_values(rows.clone())
-                .and_then(|()| table.resolver.check_for_changed_keys(rows, is_resend))
+                .check_table_rows(rows, caught_up_xid)
                 .map_err(|failure| failure.code(MISSING_COLUMN_CODE))?;
         }
         Ok(page)
@@ -215,7 +206,7 @@ pub fn select_rows_sql(table: &Table, place: &str, identity: Option<&str>) -> St
         format!("coalesce({}::xid, xmin)", escape_identifier(xid))
     });
     format!(
-        "SELECT {place} AS place, {writer} AS writer, {} AS identity, xmin AS last_writer, {} FROM {}",
+        "SELECT {place} AS place, {writer} AS writer, {} AS identity, {} FROM {}",
         identity.unwrap_or("NULL::text"),
         columns.join(", "),
         table.name.sql()
@@ -298,7 +289,7 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
          ), stored AS (
              SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
          ), texts AS (
-             SELECT place, writer, identity, last_writer, {texts} FROM stored
+             SELECT place, writer, identity, {texts} FROM stored
              WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
              OFFSET 0
          ), sized AS (
@@ -309,7 +300,7 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
          SELECT place, writer, {values},
                 CASE WHEN size > {max_event_bytes} THEN ARRAY[{lengths}]::text END,
                 (SELECT count(*) FROM found),
-                identity, last_writer
+                identity
          FROM summed
          WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
          ORDER BY place",

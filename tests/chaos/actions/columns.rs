@@ -96,13 +96,14 @@ pub fn retype_column(walk: &mut Walk, _: usize) -> Result<bool> {
     Ok(true)
 }
 
-/// Adds a copy of a header's column, and drops the original. The relays must hold the table's later events, which would otherwise
+/// Adds a copy of a header's required column, and drops the original. The relays must hold the table's later events, which would otherwise
 /// lack the header. The printed fix and one reload must release them.
 pub fn replace_column(walk: &mut Walk, relay: usize) -> Result<bool> {
     // Tenants share their entry in the configuration, and each other table is migrated only once.
     let suits = |table: &Table| !table.is_tenant() && table.former_columns.is_none();
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
-    if walk.options.old_binary.is_some() {
+    // In a walk with logical messages, the column is optional, so dropping it holds nothing.
+    if walk.options.old_binary.is_some() || walk.scenario.messages {
         return Ok(false);
     }
     // The relays must have recorded the columns that other actions have added, or the fix could propose one of those.

@@ -10,6 +10,7 @@
 //! | `grants` | Gaps in tables that the relay's role may not read yet |
 //! | `backfills` | Transactions that commit while a backfill is being prepared or is running |
 //! | `changed_columns` | Columns that are renamed or dropped while their table awaits a backfill |
+//! | `replaced_columns` | Replaced and dropped columns in empty tables, new tenants and restores |
 //! | `slots` | A replaced slot, a switch to polling, and `pgoutbox recover` |
 //! | `servers` | Failovers and restores, after which the stored transaction IDs mean other transactions |
 //! | `database_copies` | `recover --accept` and `recover --discard-pending` on a copy of the database |
@@ -58,6 +59,7 @@ mod tables;
 mod grants;
 mod backfills;
 mod changed_columns;
+mod replaced_columns;
 mod slots;
 mod servers;
 mod database_copies;

@@ -50,7 +50,7 @@ impl ResendTable {
             PageLimits { rows: ids.len(), bytes: MAX_PAGE_BYTES, max_event_bytes: max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
         let no_server_restart_check = None;
-        let page = PageQuery { statement_limits, is_resend: true, ..PageQuery::new(sql) }
+        let page = PageQuery { statement_limits, ..PageQuery::new(sql) }
             .read(session, table, no_server_restart_check, limits)
             .await?;
 

@@ -12,9 +12,7 @@ WITH pair AS (
            CASE WHEN attname = $mark$ THEN $unsent$ WHEN NOT atthasdef AND attidentity = '' THEN 'now()' END AS fresh_value
     FROM pg_attribute, pair WHERE attrelid = outbox AND attnum > 0 AND NOT attisdropped
 ), scheduled AS (
-    SELECT attname AS source_name, atttypid AS source_type,
-           -- This is the column's value in the rows that are older than it.
-           array_to_string(attmissingval, '') AS fast_default
+    SELECT attname AS source_name, atttypid AS source_type
     FROM pg_attribute, pair
     WHERE attrelid = schedule AND attnum > 0 AND NOT attisdropped
       AND attname NOT IN ($own_columns$)
@@ -26,36 +24,26 @@ WITH pair AS (
     FROM unnest($former_names$::name[], $current_names$::name[]) AS recorded (former_name, current_name)
     WHERE former_name IN (SELECT source_name FROM scheduled) AND current_name NOT IN (SELECT source_name FROM scheduled)
 ), source AS (
-    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type, fast_default
+    SELECT coalesce(current_name, source_name) AS attname, source_name, source_type
     FROM scheduled LEFT JOIN renamed ON former_name = source_name AND NOT is_ambiguous
 ), paired AS (
     SELECT *, CASE WHEN is_fresh THEN fresh_value WHEN source_type IS NOT NULL THEN quote_ident(source_name) END AS expression
     FROM target FULL JOIN source USING (attname)
 ), losses AS (
-    -- For each column that replaces another, the SQL that yields its name if the row `candidate` has lost that value.
-    SELECT format('CASE WHEN extract(epoch FROM candidate.schedule_created_at) * 1000000 <= %s AND (%s) THEN %L END', replaced_at_micros, CASE
+    -- For each loss in a vital column, the SQL that yields the column's name if the row `candidate` is older and has a blank there.
+    SELECT format('CASE WHEN extract(epoch FROM candidate.schedule_created_at) * 1000000 <= %s AND (%s) THEN %L END', noticed_micros::bigint, CASE
                WHEN source_name IS NULL THEN 'true'
                -- In a key, the default with which the column was added is as wrong as NULL.
-               WHEN attname = ANY ($replaced_keys$) AND fast_default IS NOT NULL
-                   THEN format('num_nulls(candidate.%I) = 1 OR concat(candidate.%I) = %L', source_name, source_name, fast_default)
+               WHEN attname = ANY ($key_columns$) THEN format('num_nulls(candidate.%1$I) = 1 OR concat(candidate.%1$I) = %2$L',
+                                                              source_name, history -> 'columns' -> source_name::text ->> 'initial_default')
                ELSE format('num_nulls(candidate.%I) = 1', source_name)
            END, attname) AS name_if_lost
-    FROM paired JOIN unnest($replaced_names$::name[], $replaced_times$) AS replaced (attname, replaced_at_micros) USING (attname)
-    WHERE NOT is_fresh AND CASE
-        WHEN source_name IS NULL THEN own_default IS NULL
-        -- A schedule table that has kept the former column still has its values.
-        ELSE source_name = attname OR EXISTS (SELECT FROM pg_attribute, pair WHERE attrelid = schedule AND attisdropped) END
-    UNION ALL
-    -- The same for the losses in the schedule table's own history.
-    SELECT format('CASE WHEN extract(epoch FROM candidate.schedule_created_at) * 1000000 <= %s AND (%s) THEN %L END', noticed_micros::bigint, CASE
-               WHEN source_name IS NULL OR is_unsure THEN 'true'
-               ELSE format('num_nulls(candidate.%1$I) = 1 OR concat(candidate.%1$I) = %2$L', source_name, initial_default)
-           END, attname)
-    FROM paired, (SELECT $history$::jsonb AS history) AS stored, jsonb_each_text(history -> 'losses') AS loss (lost_name, noticed_micros),
-         jsonb_to_record(coalesce(history -> 'columns' -> source_name::text, '{}')) AS recorded (initial_default text, is_unsure boolean)
-    WHERE attname = ANY ($event_columns$) AND NOT is_fresh
+    FROM paired, (SELECT $history$::jsonb AS history) AS stored, jsonb_each_text(history -> 'losses') AS loss (lost_name, noticed_micros)
+    WHERE attname = ANY ($vital_columns$) AND NOT is_fresh
+      -- A loss also covers the outbox column that was renamed from the lost name, or has replaced it.
       AND (lost_name = coalesce(source_name, attname) OR lost_name NOT IN (SELECT attname FROM target)
-           AND (lost_name, attname) IN (SELECT * FROM unnest($former_names$, $current_names$)))
+           AND (lost_name, attname) IN (SELECT * FROM unnest($former_names$, $current_names$)
+                                        UNION ALL SELECT * FROM unnest($replaced_names$, $replacement_names$)))
 ), obstacles (rank, obstacle, fix) AS (
     SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
     UNION ALL

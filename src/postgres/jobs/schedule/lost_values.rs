@@ -1,17 +1,13 @@
 //! Finds the due rows whose values a migration has destroyed, by dropping a column and adding another in its place.
 //!
-//! In the outbox, such a row would look new, and be sent with NULL. It therefore stays in the schedule table. So do all later rows,
-//! because the lost value may be the key.
-//!
-//! The outbox's column history reveals a migration of both tables. The module `history` reveals one of the schedule table alone.
+//! In the outbox, such a row would look new, and be sent with a blank in a [vital column](ScheduleTable::vital_columns). It therefore
+//! stays in the schedule table. So do all later rows, because the lost value may be the key. A row is affected if it was scheduled
+//! before the module `history` noticed the loss, however late it is due.
 
 use serde::Deserialize;
 
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
-use crate::config::{PostgresConfig, RouteConfig, TemplateText};
-use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::{Limits, SqlSession};
-use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 /// Lists the columns that have lost a value in the first due rows. Its limit exceeds the rows that one round moves to the outbox.
@@ -29,15 +25,23 @@ struct AffectedColumn {
 }
 
 impl ScheduleTable {
+    /// Returns the outbox's vital columns, and the other columns of its events in which it rejects NULL. Moving a row without such a
+    /// value would fail, and let the later rows of its key overtake it.
+    pub(super) fn vital_columns(&self) -> impl Iterator<Item = &str> {
+        let is_required =
+            |name: &str| self.described_outbox().is_some_and(|it| it.rejects_null(name));
+        let vital =
+            self.event_columns.iter().filter(move |it| it.is_vital || is_required(&it.name));
+        vital.map(|column| column.name.as_str())
+    }
+
     /// Returns the SQL for `$lost_columns$`: an array of the outbox columns for which the row `candidate` has lost its value.
     /// Returns `None` if no row can have lost any.
     pub(super) async fn lost_columns_sql(
         &self,
         session: &SqlSession,
     ) -> Result<Option<String>, Failure> {
-        if !self.history.has_losses()
-            && self.described_outbox().is_none_or(|outbox| outbox.replacement_columns().is_empty())
-        {
+        if !self.history.has_losses() {
             return Ok(None);
         }
         let sql = self.sql("SELECT lost_columns_sql FROM ($layout$) AS layout");
@@ -60,107 +64,31 @@ impl ScheduleTable {
             return Ok(None);
         }
 
-        // Accepting NULL is no fix for these columns, because the outbox would reject the rows.
-        let mut required: Vec<&str> = affected.iter().map(|column| column.name.as_str()).collect();
-        required.retain(|name| outbox.rejects_null(name) && self.is_null_if_lost(name));
-        if !required.is_empty() {
-            required.sort_unstable();
-            let names = format!("`{}`", required.join("` and `"));
-            let problem = format!(
-                "due rows have no value for {names}, which a migration has dropped or replaced, and which the outbox requires"
-            );
-            let fix = format!("fill in {names} in the older rows, after adding any missing column");
-            return Ok(Some(self.obstacle_failure(&problem).fix(fix)));
-        }
-
-        let mut columns = outbox.replacement_columns();
-        columns.retain(|column| {
-            affected.iter().any(|it| it.name == column.name) && !self.is_unsure(column.name)
-        });
-        let Some(failure) = outbox.lost_values_failure(&columns) else {
-            return Ok(Some(self.readded_columns_failure(outbox, &affected)));
-        };
-        let names: Vec<_> = columns.iter().map(|column| format!("`{}`", column.name)).collect();
-        let problem = format!(
-            "due rows have no value for {}, which a migration has replaced",
-            names.join(" and ")
-        );
-
-        let fix = format!(
-            "after adding any missing column to the schedule table, {}",
-            failure.known_fix().unwrap_or_default()
-        );
-        Ok(Some(self.obstacle_failure(&problem).fix(fix)))
-    }
-
-    /// Describes columns that only the schedule table has replaced.
-    fn readded_columns_failure(&self, outbox: &Table, affected: &[AffectedColumn]) -> Failure {
         let mut columns: Vec<&str> = affected.iter().map(|column| column.name.as_str()).collect();
         columns.sort_unstable();
-        let names = format!("`{}`", columns.join("` and `"));
-        let problem = format!(
-            "due rows have no value for {names}, which a migration has dropped or replaced in the schedule table"
+        let is_in_key =
+            |name: &str| self.event_columns.iter().any(|it| it.name == name && it.is_in_key);
+        // Accepting NULL is no fix for these columns, because the outbox would reject the rows.
+        let mut required = columns.clone();
+        required.retain(|name| {
+            outbox.rejects_null(name) && (!is_in_key(name) || self.is_null_if_lost(name))
+        });
+
+        let names = if required.is_empty() { &columns } else { &required };
+        let names = format!("`{}`", names.join("` and `"));
+        let mut problem = format!(
+            "due rows have no value for {names}, which a migration has dropped or replaced"
         );
-        let accept = outbox.acceptance_advice(&columns);
-        let condition = if columns.iter().any(|name| self.is_unsure(name)) {
-            "the relay cannot tell your values from a default, so afterwards"
+        let mut fix = format!("fill in {names} in the older rows, after adding any missing column");
+        if required.is_empty() {
+            fix += "; or to send the rows as they are, ";
+            fix += &outbox.resolver.acceptance_advice(&columns);
+            if columns.iter().any(|name| is_in_key(name)) {
+                fix += " (events whose key has changed are not kept in order)";
+            }
         } else {
-            "or to send the rows as they are,"
-        };
-        let warning = if columns.iter().any(|name| may_be_in_key(outbox, name)) {
-            " (events whose key has changed are not kept in order)"
-        } else {
-            ""
-        };
-        self.obstacle_failure(&problem).fix(format!(
-            "fill in {names} in the older rows, after adding any missing column; {condition} {accept}{warning}"
-        ))
-    }
-}
-
-/// Whether the ordering key may depend on the column `name`. With `order_by`, any column counts.
-fn may_be_in_key(outbox: &Table, name: &str) -> bool {
-    let may_read_column = |role: Role| {
-        let RoleSource::Column(index) = outbox.shape.role(role) else { return false };
-        outbox.shape.column_index(name) == Some(*index)
-    };
-    !outbox.config.order_by.is_empty()
-        || may_read_column(Role::AggregateType)
-        || may_read_column(Role::AggregateId)
-}
-
-/// Returns the columns that make up an event, its route or its key, except those for which `former_columns` accepts NULL.
-pub(super) fn event_columns(outbox: &Table, source: &PostgresConfig) -> Vec<String> {
-    let mut indexes = Vec::new();
-    for role in Role::ALL {
-        if let RoleSource::Column(index) = outbox.shape.role(role) {
-            indexes.push(*index);
+            problem += ", and which the outbox requires";
         }
+        Ok(Some(self.obstacle_failure(&problem).fix(fix)))
     }
-
-    let table = format!("{}.{}", outbox.config.schema, outbox.config.table);
-    let routes = source.routes.iter().filter(|route| route.matches_table(&table));
-    let required =
-        routes.clone().flat_map(RouteConfig::required_columns).map(|(reference, ..)| reference);
-    let optional = routes
-        .flat_map(|route| route.trace_context.iter().chain(&route.headers_from))
-        .flat_map(TemplateText::column_names);
-    let order_by = outbox.config.order_by.iter().map(String::as_str);
-    for reference in required.chain(optional).chain(order_by) {
-        // A reference can be quoted, or name a JSON member, as `metadata.region` does.
-        let before_member = reference.split_once('.').map_or(reference, |(column, _)| column);
-        let names = [reference, before_member].map(|name| name.trim_matches('"'));
-        indexes.extend(names.into_iter().find_map(|name| outbox.shape.column_index(name)));
-    }
-
-    let columns = indexes.into_iter().filter_map(|index| outbox.shape.columns.get(index));
-    columns.map(|column| column.name.clone()).filter(|name| !accepts_null(outbox, name)).collect()
-}
-
-/// Whether the chain of predecessors that `former_columns` gives for `name` ends in `null`. A cycle is cut off.
-fn accepts_null(outbox: &Table, name: &str) -> bool {
-    let former_columns = &outbox.config.former_columns;
-    std::iter::successors(Some(name), |name| former_columns.get(*name)?.as_deref())
-        .take(former_columns.len())
-        .any(|name| former_columns.get(name) == Some(&None))
 }

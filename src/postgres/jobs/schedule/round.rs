@@ -153,8 +153,6 @@ impl MoveRound<'_> {
         let moved = match session.query_text_rows(&operation, limits, &sql).await {
             Err(failure) if failure.error_code() == Some(LOST_VALUES) => {
                 let explained = Box::pin(self.table.lost_values(session)).await;
-                // The relay may since have stored an earlier time for the migration, by which the monitor judges these rows.
-                self.table.forget_outbox();
                 return Err(explained?.unwrap_or(failure));
             }
             moved => moved?,

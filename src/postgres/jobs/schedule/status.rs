@@ -11,7 +11,6 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::history::ObservationPurpose;
 use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
 use crate::config::PostgresConfig;
 use crate::outbox::Role;
@@ -188,7 +187,7 @@ impl ScheduleTable {
         // An obstacle is a problem that keeps all rows from being moved.
         let mut obstacle = self.obstacle(session).await?;
         if obstacle.is_none() {
-            Box::pin(self.observe_columns(session, source, ObservationPurpose::Report)).await?;
+            Box::pin(self.observe_columns(session, source)).await?;
             obstacle = Box::pin(self.lost_values(session)).await?;
         }
         let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));

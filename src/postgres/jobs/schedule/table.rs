@@ -12,14 +12,13 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use super::history::ScheduleHistory;
-use super::lost_values::event_columns;
 use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
 use crate::outbox::{Role, RoleSource};
 use crate::postgres::client::{Limits, QuerySetting, SqlSession};
 use crate::postgres::replication::quote::{
     TableName, dollar_quote, fill_template, literal, qualified, text_array,
 };
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::table::{Catalog, EventColumn, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
@@ -78,8 +77,8 @@ pub struct ScheduleTable {
     role: Option<String>,
     /// The outbox as the catalog describes it. It is `None` if it has not been read, or the outbox does not exist.
     described_outbox: Option<Arc<Table>>,
-    /// The columns of the described outbox whose values a scheduled row must not lose.
-    event_columns: Vec<String>,
+    /// The columns of the described outbox on which events depend.
+    pub(super) event_columns: Vec<EventColumn>,
     pub(super) history: ScheduleHistory,
     /// The name of the row that stores `history`, as an SQL literal. Without stored state, the history is only kept in memory.
     pub(super) history_row: Option<String>,
@@ -127,18 +126,15 @@ impl ScheduleTable {
         }
         self.described_outbox =
             Box::pin(Catalog::read_table(session, source, &self.outbox)).await?;
-        self.event_columns =
-            self.described_outbox().map(|outbox| event_columns(outbox, source)).unwrap_or_default();
+        self.event_columns = self
+            .described_outbox()
+            .map(|outbox| outbox.resolver.event_columns())
+            .unwrap_or_default();
         Ok(())
     }
 
     pub(super) fn described_outbox(&self) -> Option<&Table> {
         self.described_outbox.as_deref()
-    }
-
-    /// Makes the next call of [`Self::describe_outbox`] read the history again.
-    pub(super) fn forget_outbox(&mut self) {
-        self.described_outbox = None;
     }
 
     /// Returns why rows must wait, if a migration has removed a configured column of the outbox or made its name ambiguous.
@@ -254,9 +250,12 @@ impl ScheduleTable {
             let numbered = outbox.column_numbers().zip(&outbox.shape.columns);
             numbered.map(|(number, column)| format!("{number} {}", column.name))
         });
-        let replaced = self.described_outbox().map(Table::replacement_columns).unwrap_or_default();
-        let replaced_keys = replaced.iter().filter(|it| it.is_key).map(|it| it.name);
-        let replaced_times = replaced.iter().map(|it| it.replaced_at_micros.to_string());
+        let key_columns = self.event_columns.iter().filter(|it| it.is_in_key).map(|it| &it.name);
+        let (replaced_names, replacement_names): (Vec<_>, Vec<_>) = self
+            .event_columns
+            .iter()
+            .flat_map(|column| column.replaced_names.iter().map(|old| (old, &column.name)))
+            .unzip();
         let (former_names, current_names): (Vec<_>, Vec<_>) =
             self.renamed_columns().into_iter().unzip();
         // This is the database role, which `$role$` needs as a string literal and `$grantee$` as an identifier.
@@ -284,12 +283,12 @@ impl ScheduleTable {
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
                 ("$times$", &text_array(time_columns)),
                 ("$described_columns$", &text_array(described_columns)),
-                ("$event_columns$", &text_array(&self.event_columns)),
+                ("$vital_columns$", &text_array(self.vital_columns())),
+                ("$key_columns$", &text_array(key_columns)),
                 ("$history$", &self.history.sql()),
                 ("$observed_columns$", &text_array(&self.observed_columns)),
-                ("$replaced_names$", &text_array(replaced.iter().map(|it| it.name))),
-                ("$replaced_keys$", &text_array(replaced_keys)),
-                ("$replaced_times$", &text_array(replaced_times)),
+                ("$replaced_names$", &text_array(replaced_names)),
+                ("$replacement_names$", &text_array(replacement_names)),
                 ("$former_names$", &text_array(former_names)),
                 ("$current_names$", &text_array(current_names)),
                 ("$ids$", &text_array(self.candidate_columns(Role::Id))),

@@ -59,6 +59,7 @@ impl Poller {
 
         let oid = table.oid;
         let locked = locked_rows(session, table, &status_column, &is_processed).await?;
+        let caught_up_xid = self.feed.ledger.owner.state().caught_up_xid(table);
         self.feed.ledger.record(move |state| {
             // Setting `entry.mark` completes the adoption. From then on, the table no longer follows the progress that all tables share,
             // so its entry gets a copy of the progress so far. `entry.unmarked` is the stored list of locked rows.
@@ -66,6 +67,7 @@ impl Poller {
             state.edit_entry(oid, |entry| {
                 entry.mark = Some(status_column.clone());
                 entry.progress = progress;
+                entry.caught_up_xid = Some(caught_up_xid);
                 entry.unmarked.clone_from(&locked);
             });
         });

@@ -387,6 +387,7 @@ impl Scan<'_> {
             identity: state.polled_status_column(table).map(|_| table.row_identity_sql()),
             // No additional SQL expression is read along with the page.
             extra: "NULL".to_owned(),
+            caught_up_xid: state.caught_up_xid(table),
         }
     }
 

@@ -130,6 +130,13 @@ impl Ledger {
         all.flat_map(|unmarked| &unmarked.rows).map(|row| &*row.identity).collect()
     }
 
+    /// Whether the latest complete round has read all rows of the table `oid`.
+    pub(super) fn was_read_to_end(&self, oid: u32) -> bool {
+        // Too many rows that wait to be marked make a round skip the rest of their table.
+        let awaits_marks = self.mark_queue.waiting().any(|rows| rows.table.oid == oid);
+        self.state.pin_of(oid).is_none() && !awaits_marks
+    }
+
     /// Lets the rows that were read before their columns were renamed be marked under the new names, so that they are not sent again.
     pub(super) fn follow_renamed_columns(&mut self, catalog: &Catalog) {
         let unsettled = self.steps.iter_mut().filter_map(|(_, step)| match step {

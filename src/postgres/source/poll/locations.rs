@@ -38,6 +38,8 @@ pub(super) struct SortedRows<'a> {
     pub(super) identity: Option<String>,
     /// An additional value that is evaluated once per page and returned with it, or `NULL`.
     pub(super) extra: String,
+    /// The value for [`PageQuery::caught_up_xid`].
+    pub(super) caught_up_xid: u64,
 }
 
 /// The cached keys and locations of the rows that come next.
@@ -207,7 +209,12 @@ impl SortedRows<'_> {
             self.limits.rows
         );
         let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
-        PageQuery { extra: self.extra.clone(), statement_limits, ..PageQuery::new(rows) }
+        PageQuery {
+            extra: self.extra.clone(),
+            statement_limits,
+            caught_up_xid: self.caught_up_xid,
+            ..PageQuery::new(rows)
+        }
     }
 
     async fn read(&self, query: PageQuery) -> Result<RowPage, Failure> {

@@ -46,6 +46,8 @@ pub(super) struct NewRows<'a> {
     /// Excludes the rows that the table's progress counts as processed whatever their `xid`, such as old rows that were restored from
     /// another server. It also excludes the rows that a row filter or an operator has left out.
     filter: String,
+    /// The value for [`PageQuery::caught_up_xid`].
+    caught_up_xid: u64,
 }
 
 /// The rows that come next in a table's round. At most one of the lists is in use.
@@ -79,6 +81,7 @@ impl<'a> NewRows<'a> {
             xid,
             order,
             ranges,
+            caught_up_xid: state.caught_up_xid(table),
             // The first condition excludes the rows that count as processed whatever their `xid`, and the second those that are left out.
             filter: format!(
                 "{} AND {}",
@@ -135,7 +138,7 @@ impl<'a> NewRows<'a> {
         let order_and_limit = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
         let rows =
             self.union(|range| format!("{select} WHERE {range} AND {filter}"), &order_and_limit);
-        let page = PageQuery::new(rows).read(session, table, Some(server_run), limits).await?;
+        let page = self.page_query(rows).read(session, table, Some(server_run), limits).await?;
         let continue_after = page.continues_after(limits);
         Ok((page, continue_after))
     }
@@ -163,7 +166,7 @@ impl<'a> NewRows<'a> {
             self.select_sql(),
             any_of(xid, BTreeSet::from_iter(listed.locators))
         );
-        let page = PageQuery::new(rows).read(session, table, Some(server_run), limits).await?;
+        let page = self.page_query(rows).read(session, table, Some(server_run), limits).await?;
         let end_if_more_follow = if listed.is_last { None } else { Some(last) };
         // The byte limit may have cut the page short.
         let continue_after = page.cut_at().or(end_if_more_follow);
@@ -188,7 +191,12 @@ impl<'a> NewRows<'a> {
             // expression to read with each page, and none is needed.
             identity: None,
             extra: "NULL".to_owned(),
+            caught_up_xid: self.caught_up_xid,
         }
+    }
+
+    fn page_query(&self, rows: String) -> PageQuery {
+        PageQuery { caught_up_xid: self.caught_up_xid, ..PageQuery::new(rows) }
     }
 
     /// Returns the `SELECT … FROM` of a page, whose first column is the place.

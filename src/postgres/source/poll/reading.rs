@@ -172,9 +172,12 @@ impl Poller {
             began.map_or(Duration::ZERO, |began| began.elapsed().min(MAX_BACKFILL_TIME_SLICE));
         self.backfills.start_time_slice(time_slice);
 
-        let progress = Progress::polled(to);
         // A round that was resumed from an earlier session has no snapshot time, and has not visited every table in this one.
         let is_full_round = at.is_some();
+        if is_full_round {
+            self.close_replacements(to.xmax);
+        }
+        let progress = Progress::polled(to);
         let advance = move |state: &mut State| {
             state.advance(&progress);
             if at.is_some() {
@@ -193,6 +196,24 @@ impl Poller {
             self.has_polled = true;
             // This tells the relay that reading works, which clears an earlier session's failure.
             self.feed.report_position();
+        }
+    }
+
+    /// Records which tables that are polled by a status column have caught up with a replaced column, in a round that began when the
+    /// server's next transaction ID was `next_xid`. Other tables need no such record, because their progress shows it.
+    fn close_replacements(&mut self, next_xid: u64) {
+        let ledger = &mut self.feed.ledger;
+        for table in self.catalog.tables.values() {
+            let oid = table.oid;
+            if let Some(replaced_at) = table.resolver.history().last_replacement_xid()
+                && ledger.state.polled_status_column(table).is_some()
+                && (ledger.state.caught_up_xid(table)..next_xid).contains(&replaced_at)
+                && ledger.was_read_to_end(oid)
+            {
+                ledger.record(move |state| {
+                    state.edit_entry(oid, |entry| entry.caught_up_xid = Some(next_xid));
+                });
+            }
         }
     }
 
@@ -351,7 +372,8 @@ impl Poller {
         // The planner may not use a bitmap scan. It may still sort, because sorting the unmarked rows can be cheaper than scanning an
         // ordered index that also has all delivered rows.
         let statement_limits = Limits::PAGE.with(QuerySetting::NoBitmapScan);
-        PageQuery { statement_limits, ..PageQuery::new(rows) }
+        let caught_up_xid = ledger.state.caught_up_xid(table);
+        PageQuery { statement_limits, caught_up_xid, ..PageQuery::new(rows) }
             .read(session, table, Some(&ledger.owner.holder.server_run), limits)
             .await
     }

@@ -98,11 +98,7 @@ impl Poller {
     /// session, so its rounds see every row that was written under the former name.
     fn release_successors_of_configured_tables(&mut self) {
         let ledger = &self.feed.ledger;
-        let has_caught_up = |oid: u32| {
-            // Too many rows that wait to be marked make a round skip the rest of their table.
-            let awaits_marks = ledger.mark_queue.waiting().any(|rows| rows.table.oid == oid);
-            self.has_polled && ledger.state.pin_of(oid).is_none() && !awaits_marks
-        };
+        let has_caught_up = |oid: u32| self.has_polled && ledger.was_read_to_end(oid);
         let released: Vec<u32> = self
             .pinned_tables()
             .filter(|table| {

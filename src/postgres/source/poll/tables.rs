@@ -89,6 +89,7 @@ impl Poller {
         self.replaced = replaced;
         self.must_refresh_catalog = false;
         if observed != ledger.state {
+            ledger.state.warn_of_column_migrations(&catalog);
             ledger.record(move |state| state.reconcile(&source, &catalog));
         }
         for oid in new_backfills {

@@ -217,7 +217,11 @@ impl WatchedTable {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let query = PageQuery::new(fetch_sql(&self.table, &wanted));
+        // The preview delivers nothing, so it shows a blank in a replaced column instead of waiting.
+        let query = PageQuery {
+            caught_up_xid: u64::MAX,
+            ..PageQuery::new(fetch_sql(&self.table, &wanted))
+        };
         // A `server_run` would make the read fail if PostgreSQL has restarted or failed over. That check protects stored progress, of
         // which the preview has none.
         let server_run = None;

@@ -250,6 +250,7 @@ impl Tracker {
                 if catalog.has_changed_columns_since(&self.catalog) {
                     self.pinned.note_changed_columns();
                 }
+                self.state.warn_of_column_migrations(&catalog);
                 self.catalog = Arc::new(catalog);
                 self.has_new_catalog = true;
             }

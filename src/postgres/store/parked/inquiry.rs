@@ -1,5 +1,5 @@
-//! Answers the questions of the commands `trace` and `wait` about `pgoutbox.parked`: which event blocks a given one, and
-//! which earlier events are still undelivered.
+//! Answers the questions of the commands `trace`, `wait` and `check` about `pgoutbox.parked`: which event blocks a given one,
+//! which earlier events are still undelivered, and which columns the waiting events have.
 //!
 //! The column `fate` has an event's state. It is `parked` or `halted` while the event waits, and `dead` or `skipped` once it
 //! has been set aside. `unit_hash` identifies the event's queue, which is that of its sink, table and ordering key.
@@ -75,7 +75,14 @@ struct StoredColumns {
 impl UndeliveredGroup {
     /// Returns the events' shape under `source`, if they are parked as `missing_column` and their table is configured.
     pub fn held_shape(&self, source: &PostgresConfig, catalog: &Catalog) -> Option<Shape> {
-        let StoredColumns { schema, table, names, types } = self.held_columns.as_ref()?;
+        self.held_columns.as_ref()?.shape(source, catalog)
+    }
+}
+
+impl StoredColumns {
+    /// Returns `None` if the table is not configured.
+    fn shape(&self, source: &PostgresConfig, catalog: &Catalog) -> Option<Shape> {
+        let Self { schema, table, names, types } = self;
         let config = source.table(&unescape_string(schema), &unescape_string(table))?;
         let columns: Vec<Column> = names
             .iter()
@@ -84,6 +91,19 @@ impl UndeliveredGroup {
             .collect();
         Some(catalog.shape_of(source, &config, &columns))
     }
+}
+
+/// Returns the distinct shapes that the waiting events of the configured tables have under `source`.
+pub async fn waiting_shapes(
+    session: &SqlSession,
+    slot: &str,
+    source: &PostgresConfig,
+    catalog: &Catalog,
+) -> Result<Vec<Shape>, Failure> {
+    let sql = "SELECT DISTINCT table_schema AS schema, table_name AS table, column_names AS names, column_types AS types
+               FROM pgoutbox.parked WHERE slot = $1 AND fate IN ('parked', 'halted') AND table_schema <> '' ORDER BY 1, 2, 3";
+    let stored: Vec<StoredColumns> = session.read(ERROR_CONTEXT, sql, &[&slot]).await?;
+    Ok(stored.iter().filter_map(|columns| columns.shape(source, catalog)).collect())
 }
 
 /// Returns the ID of the oldest event that the one at `place` waits for, and the reason for its rejection if it has one.

@@ -296,6 +296,7 @@ impl<'a> Handover<'a> {
             state.edit_entry(oid, |entry| {
                 entry.progress = progress;
                 entry.mark = status_column;
+                entry.caught_up_xid = old_entries().map(|old| old.caught_up_xid).min().flatten();
                 entry.leftovers = leftovers;
                 // These rows were delivered, but could not be marked yet, and must not be sent again.
                 entry.unmarked = old_entries().flat_map(|old| old.unmarked.clone()).collect();

@@ -206,6 +206,7 @@ impl State {
 
         self.edit_entry(table.oid, |entry| {
             entry.number_conditions(table);
+            entry.adopt_stored_replacements();
             entry.columns = Arc::clone(table.resolver.history());
             entry.mark =
                 entry.mark.as_ref().map(|status_column| status_column.with_current_name(table));
@@ -299,6 +300,7 @@ impl State {
             // Forget the partitions' progress, and the record of the latest backfill.
             entry.partitions.clear();
             entry.closed_gap = None;
+            entry.caught_up_xid = Some(0);
             entry.renumber_filter(table);
             let key = entry.key.as_ref().map(|key| key.for_logical_copy(table));
             let leftovers = entry.leftovers.iter().map(Leftovers::for_logical_copy).collect();

@@ -115,6 +115,10 @@ pub struct TableEntry {
     /// The status column by which the table is polled. If this is set, it decides which rows are processed, not `progress`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mark: Option<StatusColumn>,
+    /// The value of [`State::caught_up_xid`](super::State::caught_up_xid) while `mark` is set. It is `None` if an earlier release wrote
+    /// the entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caught_up_xid: Option<u64>,
     /// When a relay switches to polling by the status column, it marks the rows that it has already processed. These are the rows that
     /// it could not mark because they were locked. They are not sent again.
     /// Each pair is the text that identifies the row, and a hash of its event.
@@ -280,6 +284,7 @@ impl TableEntry {
             filter_columns: table.filter_columns(),
             key: table.valid_shard_key().cloned(),
             mark: None,
+            caught_up_xid: Some(0),
             unmarked: Vec::new(),
             recoveries: None,
             closed_gap: None,

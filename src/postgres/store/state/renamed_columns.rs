@@ -49,9 +49,7 @@ impl TableEntry {
     /// Its history may then give that name to a replacement column that is unconfirmed and still empty, so it cannot identify the column.
     fn has_doubted_reused_names(&self) -> bool {
         let error = self.pin.as_ref().and_then(|pin| pin.error.as_ref());
-        let is_waiting = error.is_some_and(|(message, _)| message.contains(NOTE_REPLACED));
-        // That release was also the first to record the definitions of added columns.
-        is_waiting || self.columns.has_definitions()
+        error.is_some_and(|(message, _)| message.contains(NOTE_REPLACED))
     }
 
     /// Stores the column numbers of the conditions that lack them. This must precede any update of the entry's history.

@@ -1,7 +1,7 @@
 //! Words the problems that a migration can cause for a configured column. Each fix has the table's complete `former_columns`
 //! setting, so that an operator can paste it and needs only one reload.
 
-use super::lost_values::Replacement;
+use super::replacement::Replacement;
 use super::used::{Purpose, UsedName};
 use crate::config::{FormerColumns, TableConfig};
 use crate::outbox::ColumnHold;
@@ -82,7 +82,8 @@ pub(super) fn hold(
             yaml_name(name)
         ),
         _ if *purpose == Purpose::Required => format!(
-            "name the new and the old column of this value with `former_columns: {{NEW: OLD}}` for `{table}`, and reload the relay"
+            "name the new and the old column of this value with `former_columns: {{NEW: OLD}}` in {}, and reload the relay",
+            tables_entry(config)
         ),
         _ => format!(
             "to send NULL in its place, {apply}; if one column replaces another, use the entry `NEW: OLD` with their names instead"
@@ -139,40 +140,74 @@ pub(super) fn accepts_null(former_columns: &FormerColumns, name: &str) -> bool {
     former_columns.get(end_of_chain(former_columns, name)) == Some(&None)
 }
 
-/// Describes rows that have a placeholder in the `affected` columns. Returns `None` if there are no such columns.
-pub(super) fn lost_values(config: &TableConfig, affected: &[Replacement<'_>]) -> Option<Failure> {
-    let first = affected.first()?;
-    let name = first.name;
-    let mut proposal = config.former_columns.clone();
-    for column in affected {
-        propose(&mut proposal, column.name, ColumnProblem::NotInRow { predecessor: None });
-    }
+/// Describes rows that have a blank in `column`. The fix accepts the columns `names`.
+pub(super) fn blanks(config: &TableConfig, column: &Replacement<'_>, names: &[&str]) -> Failure {
+    let name = column.name;
     let table = TableName::from(config);
-    let (placeholder, warning) = match first.defaults.first() {
-        Some(default) => (format!("NULL or the default `{default}`"), CHANGED_KEY_WARNING),
-        None => ("NULL".to_owned(), NULL_KEY_WARNING),
-    };
-    let message = format!(
-        "older rows of table `{table}` have {placeholder} in `{name}`, which replaces an earlier column"
-    );
-    let apply = apply_setting(config, &proposal);
-    let fix = format!(
-        "fill in `{name}` in those rows; or to send them with {placeholder}, {apply}{warning}"
-    );
-    Some(Failure::fixable(message).fix(fix))
+    let (blank, warning) = describe_blank(column);
+    let apply = accept_rows(config, names);
+    Failure::fixable(format!(
+        "rows of table `{table}` have {blank} in `{name}`, which replaces an earlier column"
+    ))
+    .fix(format!("fill in `{name}` in those rows; or to send them with {blank}, {apply}{warning}"))
 }
 
-/// Describes rows whose values in the key columns `names` may not be their original keys. Returns `None` if there are no such columns.
-pub(super) fn unproven_keys(config: &TableConfig, names: &[&str]) -> Option<Failure> {
-    let name = names.first()?;
+/// Describes rows whose key in the column `key` differs from that in the old column. The fix accepts the columns `names`.
+pub(super) fn changed_key(config: &TableConfig, key: &str, names: &[&str]) -> Failure {
     let table = TableName::from(config);
     let apply = accept_rows(config, names);
-    let message = format!(
-        "rows of table `{table}` may have had another key before `{name}` replaced an earlier column"
-    );
-    Some(Failure::fixable(message).fix(format!(
-        "fill in `{name}` wherever it lacks the row's key, then {apply}{CHANGED_KEY_WARNING}"
-    )))
+    Failure::fixable(format!(
+        "rows of table `{table}` have another key in `{key}` than in the column that it replaces"
+    ))
+    .fix(format!(
+        "correct `{key}` in those rows; or to send them as they are, {apply}{CHANGED_KEY_WARNING}"
+    ))
+}
+
+/// Announces that the column `name` replaces another. `holding` describes the column if its blanks wait.
+pub(super) fn replaced_column(
+    config: &TableConfig,
+    name: &str,
+    holding: Option<&Replacement<'_>>,
+) -> Failure {
+    let table = TableName::from(config);
+    let message = format!("column `{name}` of table `{table}` replaces an earlier column");
+    let copy = format!("make sure that the migration has copied the values to `{name}`");
+    let Some(column) = holding else {
+        return Failure::fixable(format!(
+            "{message}; rows that are read from the table are sent with the values that they have now"
+        ))
+        .fix(copy);
+    };
+    let (blank, warning) = describe_blank(column);
+    let apply = accept_rows(config, &[name]);
+    Failure::fixable(format!(
+        "{message}; rows that are read from the table wait if they have {blank} there, until the relay has caught up, \
+         and again in a resend or recovery"
+    ))
+    .fix(format!("{copy}; then, if {blank} is a valid value, {apply}{warning}"))
+}
+
+/// Announces that events continue without the optional column `name`.
+pub(super) fn dropped_optional_column(config: &TableConfig, name: &str) -> Failure {
+    let table = TableName::from(config);
+    Failure::fixable(format!(
+        "column `{name}` of table `{table}` was dropped, so events are sent without it"
+    ))
+    .fix(format!(
+        "if another column replaces it, add `NEW: {}` to `former_columns` in {} and reload the relay",
+        yaml_name(name),
+        tables_entry(config)
+    ))
+}
+
+/// Returns the words for a blank in `column`, and the warning for a fix that accepts it.
+fn describe_blank(column: &Replacement<'_>) -> (String, &'static str) {
+    match column.defaults.first() {
+        Some(default) => (format!("NULL or the default `{default}`"), CHANGED_KEY_WARNING),
+        None if column.is_in_key => ("NULL".to_owned(), NULL_KEY_WARNING),
+        None => ("NULL".to_owned(), ""),
+    }
 }
 
 /// Describes a shard column whose predecessor `old` still exists.
@@ -242,19 +277,18 @@ pub(super) fn displaced_column(config: &TableConfig, name: &str, other_name: &st
 }
 
 /// Describes a configured name whose column the relay has followed to `new_name`.
-pub(super) fn outdated_name(
-    config: &TableConfig,
-    used: &UsedName,
-    new_name: &str,
-    matches_pattern: bool,
-) -> Failure {
+pub(super) fn outdated_name(config: &TableConfig, used: &UsedName, new_name: &str) -> Failure {
     let name = &used.name;
     let table = TableName::from(config);
-    let condition =
-        if matches_pattern { "once every table of the pattern has the new name, " } else { "" };
+    let condition = if config.pattern.is_some() {
+        "once every table of the pattern has the new name, "
+    } else {
+        ""
+    };
     let change = match used.role {
         Some(role) => {
-            format!("add `{}: {}` to the `columns` of `{table}`", role.name(), yaml_name(new_name))
+            let entry = config.pattern.clone().unwrap_or_else(|| table.to_string());
+            format!("add `{}: {}` to the `columns` of `{entry}`", role.name(), yaml_name(new_name))
         }
         None => format!("replace `{name}` with `{new_name}` in the configuration"),
     };
@@ -268,10 +302,21 @@ fn apply_setting(config: &TableConfig, former_columns: &FormerColumns) -> String
     };
     let entries: Vec<String> = former_columns.iter().map(entry).collect();
     format!(
-        "set `former_columns: {{{}}}` in the `tables` entry for `{}` and reload the relay",
+        "set `former_columns: {{{}}}` in {} and reload the relay",
         entries.join(", "),
-        TableName::from(config)
+        tables_entry(config)
     )
+}
+
+/// Names the entry of the configuration that has the table's settings.
+fn tables_entry(config: &TableConfig) -> String {
+    let table = TableName::from(config);
+    match &config.pattern {
+        Some(pattern) => format!(
+            "the `tables` entry for `{pattern}` (which applies to `{table}` and all other matching tables)"
+        ),
+        None => format!("the `tables` entry for `{table}`"),
+    }
 }
 
 /// Quotes a column's name unless YAML reads it as plain text. A JSON string is also valid YAML.

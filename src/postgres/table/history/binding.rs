@@ -2,16 +2,17 @@
 //!
 //! The row's columns get today's names, so that the rest of the relay can compare it with the table. Each configured name is then
 //! *bound* to one of them. If that is not possible, the row keeps its names, and its shape has a *hold*: the event and the later
-//! events of its table wait until the setting `former_columns` decides. A missing column is never silently read as NULL.
+//! events of its table wait until the setting `former_columns` decides. Only an optional column may be missing.
 //!
 //! A column's *number* is its `pg_attribute.attnum`, and its *index* is its position in a row.
 
 mod replaced_keys;
+mod table_rows;
 
 use std::sync::Arc;
 
+pub use self::table_rows::EventColumn;
 use super::advice::{self, ColumnProblem};
-use super::lost_values::{Replacement, TableRow};
 use super::used::{DETECTED_COLUMNS, Purpose, UsedName, used_names};
 use super::{ColumnHistory, CurrentColumns, numbering};
 use crate::config::{PostgresConfig, TableConfig};
@@ -130,7 +131,7 @@ impl ColumnResolver {
         let bound = self.bind_all(&row);
         let hold = advice::hold(&self.config, &self.problems(&row, &bound));
         let names = self.aliases(&columns, &bound);
-        // A table read checks its rows with `check_for_lost_values` instead.
+        // A table read checks its rows with `check_table_rows` instead.
         let replaced_keys = Vec::new();
         Shape::with_bindings(&self.config, columns, ColumnBindings { names, hold, replaced_keys })
     }
@@ -171,12 +172,7 @@ impl ColumnResolver {
                 || (used.purpose == Purpose::Auxiliary && DETECTED_COLUMNS.contains(&name));
             let would_change_messages = self.expands_payload && used.role == Some(Role::Payload);
             if new_name != name && !is_still_default && !needs_no_update && !would_change_messages {
-                warnings.push(advice::outdated_name(
-                    &self.config,
-                    used,
-                    new_name,
-                    self.matches_pattern,
-                ));
+                warnings.push(advice::outdated_name(&self.config, used, new_name));
             }
             if let Some(other_name) = self.unconfirmed_displacement(used) {
                 warnings.push(advice::displaced_column(&self.config, name, other_name));
@@ -195,28 +191,6 @@ impl ColumnResolver {
         self.current.name_of(*old)
     }
 
-    /// Fails if a row that was read from the table lacks a value that a migration has not copied to a replacement column. A row can
-    /// be given as the ID of the transaction that wrote it and its tuple.
-    pub fn check_for_lost_values<'a, Row: Into<TableRow<'a>>>(
-        &self,
-        rows: impl Iterator<Item = Row> + Clone,
-    ) -> Result<(), Failure> {
-        let rows = rows.map(Into::<TableRow<'a>>::into);
-        let affected: Vec<Replacement<'_>> = self
-            .replacements()
-            .filter(|replacement| replacement.has_lost_value(rows.clone()))
-            .collect();
-        advice::lost_values(&self.config, &affected).map_or(Ok(()), Err)
-    }
-
-    /// Returns the replacement columns whose placeholders make the table's events wait, in the table's order.
-    pub(super) fn replacements(&self) -> impl Iterator<Item = Replacement<'_>> {
-        self.history
-            .replaced_at
-            .iter()
-            .filter_map(|(number, replaced_at)| self.replacement(*number, *replaced_at))
-    }
-
     /// Returns the known values, other than NULL, that the column has in a row which does not fill it.
     fn known_defaults(&self, number: i16) -> Vec<&str> {
         let initial =
@@ -224,48 +198,6 @@ impl ColumnResolver {
         let current = self.current.constant_defaults.get(&number);
         let observed = self.history.observed_defaults.get(&number).into_iter().flatten();
         initial.into_iter().chain(current).chain(observed).map(String::as_str).collect()
-    }
-
-    /// Describes the replacement column `number`, unless no event uses it or `former_columns` accepts its placeholders.
-    fn replacement(&self, number: i16, replaced_at: u64) -> Option<Replacement<'_>> {
-        let row = self.current_row();
-        let index = row.index_of_number(number)?;
-        let name = self.current.name_of(number)?;
-        let uses: Vec<&UsedName> = self
-            .used
-            .iter()
-            .filter(|used| used.purpose.affects_events() && self.find(&row, used) == Some(index))
-            .collect();
-        if uses.is_empty() || advice::accepts_null(&self.config.former_columns, name) {
-            return None;
-        }
-
-        let is_in_key = uses.iter().any(|used| used.is_in_key);
-        let displaced = self.history.displaced_by(number);
-        let displaced_indexes: Option<Vec<usize>> =
-            displaced.iter().map(|old| row.index_of_number(*old)).collect();
-        let displaced_indexes = displaced_indexes.filter(|indexes| !indexes.is_empty());
-        let has_taken_name = displaced
-            .iter()
-            .any(|old| self.current.contains(*old) && self.history.has_had_name(*old, name));
-        // The application may still write only the old key column, in which case new rows lack the key too.
-        let affects_new_rows = is_in_key && (has_taken_name || displaced_indexes.is_some());
-
-        // It may have done so until that column was dropped.
-        let trusted_from = if is_in_key { self.history.completed_at(number)? } else { replaced_at };
-        Some(Replacement {
-            name,
-            index,
-            displaced_indexes,
-            trusted_from_xid: (!affects_new_rows).then_some(trusted_from as u32),
-            age_evidence: if is_in_key { self.age_evidence(&row, number) } else { None },
-            number,
-            is_in_key,
-            // Outside the key, a default is a value that the migration has chosen for the older rows, and reorders nothing.
-            defaults: if is_in_key { self.known_defaults(number) } else { Vec::new() },
-            rewrite_xids: &self.current.rewrite_xids,
-            migration_xid: self.current.altered_by_xid.get(&number).copied(),
-        })
     }
 
     fn current_row(&self) -> NumberedRow<'_> {
@@ -413,7 +345,7 @@ impl ColumnResolver {
                 if predecessor.is_some() || is_essential {
                     problems.push((used, ColumnProblem::NotInRow { predecessor }));
                 }
-            } else {
+            } else if !used.is_optional() {
                 let successor = self
                     .possible_successors(number, is_essential)
                     .find(|it| !proposed.contains(it));

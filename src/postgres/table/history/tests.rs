@@ -3,15 +3,17 @@
 //! The application writes four *fields*, which are named after their original columns. A column's value is the name of the field
 //! that was written to it, so a row is resolved correctly if each configured name yields its own field.
 
+mod true_values;
+
 use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::{ColumnHistory, ColumnResolver, CurrentColumns, TableRow};
+use super::{ColumnHistory, ColumnResolver, CurrentColumns};
 use crate::config::{Config, PostgresConfig};
-use crate::outbox::{Column, ColumnHold, Tuple, Value, types};
+use crate::outbox::{Column, ColumnHold, Role, RoleSource, Tuple, Value, types};
 
 const FIELDS: [&str; 4] = ["id", "order_id", "payload", "tenant"];
 /// The value of a column to which the application writes no field.
@@ -22,12 +24,6 @@ const NULL: &str = "NULL";
 const SEED_COUNT: u64 = 100;
 const MAX_MIGRATIONS: usize = 6;
 
-/// These transactions precede the relay's first observation.
-const OLD_XID: u32 = 50;
-const MIGRATION_XID: u32 = 60;
-/// This transaction follows every observation.
-const LATER_XID: u32 = 1000;
-
 #[derive(Clone, Debug)]
 struct Cell {
     name: String,
@@ -37,6 +33,7 @@ struct Cell {
 type Row = Vec<Cell>;
 
 /// A table, and the configuration and stored history of its relay.
+#[derive(Clone)]
 struct Model {
     columns: BTreeMap<i16, Cell>,
     last_number: i16,
@@ -44,7 +41,6 @@ struct Model {
     always_written: Vec<i16>,
     fast_defaults: BTreeMap<i16, String>,
     constant_defaults: BTreeMap<i16, String>,
-    rewritten_file: Option<u32>,
     /// The name that the configuration has for each of [`FIELDS`].
     configured_names: [String; 4],
     /// The setting `former_columns` as YAML, including its key.
@@ -64,7 +60,6 @@ impl Model {
             always_written: Vec::new(),
             fast_defaults: BTreeMap::new(),
             constant_defaults: BTreeMap::new(),
-            rewritten_file: None,
             configured_names: FIELDS.map(str::to_owned),
             former_columns: "former_columns: {}".to_owned(),
             history: ColumnHistory::default(),
@@ -128,21 +123,27 @@ impl Model {
         }))
     }
 
-    /// Observes the table, and returns the fix if a table read refuses an old row with these values.
+    /// Observes the table, and returns the fix if a resend refuses a row with these values.
     fn fix_for_old_row(&mut self, values: &[(&str, &'static str)]) -> Option<String> {
         let tuple = self.tuple(values);
+        let resolver = self.observe();
         let failure =
-            self.observe().check_for_lost_values([(OLD_XID, &tuple)].into_iter()).err()?;
+            resolver.check_table_rows([&tuple].into_iter(), /* caught_up_xid */ 0).err()?;
         Some(failure.known_fix().unwrap().to_owned())
     }
 
-    /// Observes the table, and returns whether polling sends a row with these values that was just inserted or updated.
-    fn sends_recent_row(&mut self, values: &[(&str, &'static str)]) -> bool {
-        let tuple = self.tuple(values);
-        let rows = || std::iter::once(TableRow::from((LATER_XID, &tuple)));
-        let resolver = self.observe();
-        resolver.check_for_lost_values(rows()).is_ok()
-            && resolver.check_for_changed_keys(rows(), /* is_resend */ false).is_ok()
+    /// Renumbers the columns as a dump and a restore do, and transfers the history.
+    fn restore(&mut self) {
+        self.log.push("restore".to_owned());
+        let new_numbers = self.columns.keys().zip(1..);
+        self.constant_defaults = new_numbers
+            .filter_map(|(old, new)| Some((new, self.constant_defaults.get(old)?.clone())))
+            .collect();
+        self.fast_defaults.clear();
+        self.columns = (1..).zip(self.write_row()).collect();
+        self.last_number = *self.columns.keys().next_back().unwrap();
+        self.history =
+            self.history.renumbered(&self.current_columns(), /* is_restored */ true);
     }
 
     /// Configures the current name of each field's column.
@@ -224,8 +225,6 @@ impl Model {
             always_written: self.always_written.clone(),
             fast_defaults: self.fast_defaults.clone(),
             constant_defaults: self.constant_defaults.clone(),
-            rewritten_files: self.rewritten_file.into_iter().collect(),
-            altered_by_xid: self.columns.keys().map(|number| (*number, MIGRATION_XID)).collect(),
             ..CurrentColumns::default()
         }
     }
@@ -446,41 +445,55 @@ fn a_placeholder_in_a_new_key_column_is_compared_with_the_old_column() {
 }
 
 #[test]
-fn an_old_row_needs_confirmation_once_its_key_column_is_gone() {
-    let mut model = Model::new();
-    model.replace("order_id", "order_id");
-    let tuple = model.tuple(&[("order_id", "perhaps a default")]);
-    let rows = || std::iter::once(TableRow::from((OLD_XID, &tuple)));
-    let failure =
-        model.observe().check_for_changed_keys(rows(), /* is_resend */ false).unwrap_err();
-    model.apply_fix(failure.known_fix().unwrap());
-    assert!(model.observe().check_for_changed_keys(rows(), /* is_resend */ false).is_ok());
-}
-
-#[test]
-fn only_its_creation_time_shows_that_a_row_without_an_xid_follows_a_key_replacement() {
-    let mut model = Model::new();
-    model.add("created_at", UNUSED);
-    model.replace("order_id", "order_id");
-    // The model's clock stays at the start of 1970. A local time can be 14 hours ahead of it.
-    assert!(model.sends_recent_row(&[("created_at", "1970-01-01 15:00:00")]));
-    assert!(!model.sends_recent_row(&[("created_at", "1970-01-01 13:00:00")]));
-    assert!(!model.sends_recent_row(&[("order_id", "a")]));
-
-    // An earlier release has not recorded the time.
-    model.history.completed_at_micros.clear();
-    assert!(model.sends_recent_row(&[]));
-}
-
-#[test]
-fn expand_and_contract_holds_only_unfilled_rows_of_unknown_age() {
+fn a_row_with_another_key_in_the_old_column_waits_for_a_null_entry() {
     let mut model = Model::new();
     model.add("job_id", "order_id");
+    model.configured_names[1] = "job_id".to_owned();
+    let row = [("order_id", "a"), ("job_id", "b")];
+    let fix = model.fix_for_old_row(&row).unwrap();
+    model.apply_fix(&fix);
+    assert_eq!(model.former_columns, "former_columns: {job_id: null}");
+    assert_eq!(model.fix_for_old_row(&row), None);
+}
+
+#[test]
+fn a_null_in_a_replaced_header_is_sent_with_one_warning() {
+    let mut model = Model::new();
+    let before = model.history.clone();
+    model.replace("tenant", "tenant");
+    assert_eq!(model.fix_for_old_row(&[]), None);
+
+    let resolver = model.observe();
+    assert_eq!(resolver.migrations_since(&before).len(), 1);
+    assert!(resolver.migrations_since(&model.history).is_empty());
+}
+
+#[test]
+fn the_warning_about_a_replaced_payload_gives_the_entry_that_accepts_null() {
+    let mut model = Model::new();
+    let before = model.history.clone();
+    model.replace("payload", "payload");
+    assert!(model.fix_for_old_row(&[]).is_some());
+
+    let notes = model.observe().migrations_since(&before);
+    model.apply_fix(notes[0].warning.known_fix().unwrap());
+    assert_eq!(model.fix_for_old_row(&[]), None);
+}
+
+#[test]
+fn a_dropped_optional_column_holds_nothing_and_can_still_get_a_successor() {
+    let mut model = Model::new();
+    model.add("type", UNUSED);
     model.observe();
-    model.drop_column("order_id");
-    model.update_configuration();
-    assert!(model.sends_recent_row(&[("job_id", "a")]));
-    assert!(!model.sends_recent_row(&[]));
+    let before = model.history.clone();
+    model.replace("type", "kind");
+    model.assert_all_resolved(&[model.write_row()]);
+    assert_eq!(model.observe().migrations_since(&before).len(), 1);
+
+    model.former_columns = "former_columns: {kind: type}".to_owned();
+    let shape = model.observe().current_shape();
+    let successor = RoleSource::Column(shape.column_index("kind").unwrap());
+    assert_eq!(*shape.role(Role::EventType), successor);
 }
 
 #[test]
@@ -493,26 +506,8 @@ fn a_default_that_was_set_and_dropped_again_is_no_key() {
     model.constant_defaults.clear();
     model.drop_column("order_id");
     model.update_configuration();
-    assert!(model.sends_recent_row(&[("job_id", "a")]));
-    assert!(!model.sends_recent_row(&[("job_id", "unset")]));
-}
-
-#[test]
-fn a_resend_waits_if_the_table_was_rewritten_before_the_relay_saw_the_new_key() {
-    for is_seen_first in [false, true] {
-        let mut model = Model::new();
-        model.replace("order_id", "order_id");
-        if is_seen_first {
-            model.observe();
-        }
-        model.rewritten_file = Some(1);
-        model.observe();
-
-        let tuple = model.tuple(&[("order_id", "perhaps a default")]);
-        let rows = std::iter::once(TableRow::from((OLD_XID, &tuple)));
-        let result = model.observe().check_for_changed_keys(rows, /* is_resend */ true);
-        assert_eq!(result.is_ok(), is_seen_first);
-    }
+    assert_eq!(model.fix_for_old_row(&[("job_id", "a")]), None);
+    assert!(model.fix_for_old_row(&[("job_id", "unset")]).is_some());
 }
 
 #[test]
@@ -526,39 +521,6 @@ fn a_new_key_column_selects_no_shard_beside_the_old_one() {
 }
 
 #[test]
-fn null_counts_as_copied_only_if_the_migration_wrote_it_along_with_a_value() {
-    let mut model = Model::new();
-    model.replace("tenant", "tenant");
-    let resolver = model.observe();
-    let null = model.tuple(&[]);
-    let filled = model.tuple(&[("tenant", "a")]);
-    let is_accepted = |rows: [(u32, &Tuple); 2]| {
-        let rows = rows.map(|(xmin, tuple)| TableRow { xid: OLD_XID, xmin: Some(xmin), tuple });
-        resolver.check_for_lost_values(rows.into_iter()).is_ok()
-    };
-    let status_mark_xid = MIGRATION_XID + 1;
-    assert!(is_accepted([(MIGRATION_XID, &null), (MIGRATION_XID, &filled)]));
-    assert!(!is_accepted([(MIGRATION_XID, &null), (MIGRATION_XID, &null)]));
-    assert!(!is_accepted([(OLD_XID, &null), (MIGRATION_XID, &filled)]));
-    assert!(!is_accepted([(status_mark_xid, &null), (status_mark_xid, &filled)]));
-}
-
-#[test]
-fn null_in_a_replacement_counts_as_lost_only_in_older_rows() {
-    let mut model = Model::new();
-    model.replace("tenant", "tenant");
-    let resolver = model.observe();
-    let tuple = Tuple::from_values(model.columns.values().map(|_| Value::Null));
-    let old_rows = [(OLD_XID, &tuple)].into_iter();
-    let new_rows = [(OLD_XID + 100, &tuple)].into_iter();
-    assert!(resolver.check_for_lost_values(new_rows).is_ok());
-
-    let failure = resolver.check_for_lost_values(old_rows.clone()).unwrap_err();
-    model.apply_fix(failure.known_fix().unwrap());
-    assert!(model.observe().check_for_lost_values(old_rows).is_ok());
-}
-
-#[test]
 fn a_rename_is_still_followed_after_a_restore_has_renumbered_the_columns() {
     let mut model = Model::new();
     let old_row = model.write_row();
@@ -566,9 +528,7 @@ fn a_rename_is_still_followed_after_a_restore_has_renumbered_the_columns() {
     model.observe();
     model.rename("order_id", "job_id");
 
-    model.columns = (1..).zip(model.write_row()).collect();
-    model.last_number -= 1;
-    model.history = model.history.renumbered(&model.current_columns(), /* is_restored */ true);
+    model.restore();
     assert_eq!(model.read(&old_row), Ok(FIELDS));
     assert_eq!(model.read(&model.write_row()), Ok(FIELDS));
 }
@@ -699,6 +659,7 @@ fn a_tenant_that_has_not_got_the_new_key_column_yet_is_held_until_former_columns
 
     let updated_too_early = resolver("columns: {aggregate_id: job_id}", before.history());
     let hold = updated_too_early.current_shape().bindings.hold.unwrap();
+    assert!(hold.fix.contains("the `tables` entry for `*.outbox`"), "{}", hold.fix);
     let setting = hold.fix.split('`').find(|span| span.starts_with("former_columns")).unwrap();
 
     let fixed = resolver(

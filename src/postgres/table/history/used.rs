@@ -15,6 +15,17 @@ pub(super) struct UsedName {
     pub(super) role: Option<Role>,
     /// Whether the column is part of the ordering key, even if only by default.
     pub(super) is_in_key: bool,
+    /// Whether the column is *vital*: it is part of the ordering key, is the ID or the payload, or chooses the route or the destination.
+    pub(super) is_vital: bool,
+    /// Whether the configuration names the column or its role for events, other than with `optional: true`.
+    is_named: bool,
+}
+
+impl UsedName {
+    /// Whether events use the column if it exists, but continue without it once it is dropped.
+    pub(super) fn is_optional(&self) -> bool {
+        self.purpose.affects_events() && !self.is_vital && !self.is_named
+    }
 }
 
 /// What a column is used for, in ascending order of how much an event depends on it.
@@ -57,14 +68,23 @@ pub(super) fn used_names(
         .find(|it| it.name == name)
     {
         Some(listed) => listed.purpose = listed.purpose.max(purpose),
-        None => used.push(UsedName { name: name.to_owned(), purpose, role, is_in_key: false }),
+        None => used.push(UsedName {
+            name: name.to_owned(),
+            purpose,
+            role,
+            is_in_key: false,
+            is_vital: false,
+            is_named: false,
+        }),
     };
 
+    let mut role_columns = Vec::new();
+    let mut named = Vec::new();
     for role in Role::ALL {
         let (name, is_explicit) = match config.columns.get(role.name()) {
             Some(ColumnConfig::Name(name)) => (name.as_str(), true),
             Some(ColumnConfig::Value(_) | ColumnConfig::Null) => continue,
-            None => (default_name(role, history, current), false),
+            None => (default_name(role, config, history, current), false),
         };
         let is_named_for_key = (is_explicit || !config.order_by.is_empty())
             && config.ordering_key().contains(&role.name());
@@ -76,23 +96,31 @@ pub(super) fn used_names(
             Purpose::Content
         };
         add(name, purpose, Some(role));
+        role_columns.push((role, name));
+        if is_explicit {
+            named.push(name);
+        }
     }
 
     let table = format!("{}.{}", config.schema, config.table);
     let routes = routes.iter().filter(|route| route.matches_table(&table));
     let required =
         routes.clone().flat_map(RouteConfig::required_columns).map(|(reference, ..)| reference);
-    // A table need not have these columns, but if it does, its events must not lose them.
+    let required: Vec<&str> = required.collect();
+    // A table need not have these columns.
     let optional = routes
+        .clone()
         .flat_map(|route| route.trace_context.iter().chain(&route.headers_from))
         .flat_map(TemplateText::column_names);
     let references = required
+        .iter()
+        .copied()
         .chain(optional)
         .map(|reference| (reference, Purpose::Content))
         .chain(config.order_by.iter().map(|reference| (reference.as_str(), Purpose::OrderingKey)))
         .chain(shard_column.map(|reference| (reference, Purpose::Auxiliary)));
     for (reference, purpose) in references {
-        if let Some(name) = referenced_column(reference, history, current) {
+        if let Reference::Column(name) = resolve_reference(reference, history, current) {
             add(name, purpose, /* role */ None);
         }
     }
@@ -107,40 +135,72 @@ pub(super) fn used_names(
         add(name, Purpose::Alternative, /* role */ None);
     }
 
+    let column_of = |reference| match resolve_reference(reference, history, current) {
+        Reference::Column(name) => Some(name),
+        Reference::Role(role) => {
+            role_columns.iter().find(|(it, _)| *it == role).map(|(_, name)| *name)
+        }
+    };
+    named.extend(required.into_iter().filter_map(column_of));
     let key = config.ordering_key();
+    let vital = routes.flat_map(RouteConfig::routing_columns).chain(key.iter().copied());
+    let vital: Vec<&str> = vital.filter_map(column_of).collect();
     for listed in &mut used {
+        let name = listed.name.as_str();
         listed.is_in_key = listed.purpose == Purpose::OrderingKey
             || listed.role.is_some_and(|role| key.contains(&role.name()));
+        listed.is_vital =
+            listed.is_in_key || listed.purpose == Purpose::Required || vital.contains(&name);
+        listed.is_named = named.contains(&name);
     }
     used
 }
 
-/// Returns the first of a role's default names that has, or until now had, a column. Dropping `event_type` must not give its role to an
-/// unrelated column `type`.
-fn default_name(role: Role, history: &ColumnHistory, current: &CurrentColumns) -> &'static str {
-    let is_known = |name: &&str| {
-        current.number_of(name).is_some() || history.previous_column(name, current).is_some()
+/// Returns the first of a role's default names that has, or until now had, a column. Dropping a vital `event_type`, or one that
+/// `former_columns` explains, must not give its role to an unrelated column `type`.
+fn default_name(
+    role: Role,
+    config: &TableConfig,
+    history: &ColumnHistory,
+    current: &CurrentColumns,
+) -> &'static str {
+    let was_used = |name: &&str| history.ever_used_column(name).is_some();
+    let has_entry = |name: &str| {
+        config.former_columns.iter().any(|(new, old)| new == name || old.as_deref() == Some(name))
     };
-    role.default_columns().into_iter().find(is_known).unwrap_or(role.name())
+    let is_known = |name: &&str| {
+        current.number_of(name).is_some()
+            || history.previous_column(name, current).is_some()
+            || (was_used(name) && has_entry(name))
+    };
+    let names = role.default_columns();
+    // Streamed and parked rows may still have a column that was dropped.
+    let dropped = names.into_iter().find(was_used);
+    names.into_iter().find(is_known).or(dropped).unwrap_or(role.name())
 }
 
-/// Returns the column in a reference such as `tenant`, `"id"` or `metadata.region`, or `None` if it refers to a role.
-fn referenced_column<'a>(
+/// What a reference such as `tenant`, `"id"` or `metadata.region` reads.
+enum Reference<'a> {
+    Role(Role),
+    Column(&'a str),
+}
+
+fn resolve_reference<'a>(
     reference: &'a str,
     history: &ColumnHistory,
     current: &CurrentColumns,
-) -> Option<&'a str> {
-    if Role::ALL.iter().any(|role| role.name() == reference) {
-        return None;
+) -> Reference<'a> {
+    if let Some(role) = Role::ALL.into_iter().find(|role| role.name() == reference) {
+        return Reference::Role(role);
     }
     if current.number_of(reference).is_some() || history.uses.contains_key(reference) {
-        return Some(reference);
+        return Reference::Column(reference);
     }
     if let Some(quoted) = reference.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
-        return Some(quoted);
+        return Reference::Column(quoted);
     }
     match reference.split_once('.') {
-        Some((column, _json_member)) => referenced_column(column, history, current),
-        None => Some(reference),
+        Some((column, _json_member)) => resolve_reference(column, history, current),
+        None => Reference::Column(reference),
     }
 }

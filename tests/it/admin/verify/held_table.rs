@@ -20,7 +20,10 @@ async fn a_held_table_fails_only_the_commands_that_include_it(server: Server) {
         topics.create(table, 1, 1, &[]).await;
     }
     let settings = Settings::new(&database, &topics)
-        .with("source.postgres.tables", json!(["public.outbox*"]))
+        .with(
+            "source.postgres.tables",
+            json!([{"table": "public.outbox*", "columns": {"event_type": "type"}}]),
+        )
         .with("routes.0.topic", topics.name("${@table}"));
     Relay::init(&settings, &database.admin_url());
     database.sql().run("ALTER TABLE outbox_held DROP type").await;

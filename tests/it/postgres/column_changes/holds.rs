@@ -18,6 +18,7 @@ in_each_mode!(
 );
 on_postgres!(
     wait_fails_for_held_events_only_until_its_configuration_resolves_them,
+    check_names_a_parked_event_that_will_hold_its_table,
     polling_waits_until_destroyed_values_are_filled_in,
     polling_waits_while_older_rows_have_the_default_of_a_new_key
 );
@@ -119,18 +120,35 @@ async fn wait_fails_for_held_events_only_until_its_configuration_resolves_them(s
     fixture.run_command("pgoutbox wait");
 }
 
+async fn check_names_a_parked_event_that_will_hold_its_table(server: Server) {
+    let mut fixture = Fixture::new(server, Mode::Wal, Timing::RelayDown).await;
+    fixture.start().await;
+    fixture.stop_relay().await;
+    fixture.written_columns.insert("job_id", "/key");
+    fixture
+        .migrate("ALTER TABLE $table ADD job_id text; UPDATE $table SET job_id = order_id")
+        .await;
+    fixture.replace_in_settings("order_id", "job_id");
+
+    let words = ["a parked event holds its table", "no column `job_id`"];
+    let fix = check(&fixture.settings).await.expect_finding_and_get_fix("error", &words);
+    fixture.apply_fix(&fix).await;
+    assert_eq!(check(&fixture.settings).await.findings("error"), [""; 0]);
+    fixture.end_deployment().await;
+}
+
 /// Some migration tools rename a column by dropping it and adding another, without copying its values.
 async fn polling_waits_until_destroyed_values_are_filled_in(server: Server) {
     let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
     fixture.start().await;
     fixture.begin_deployment().await;
-    fixture.switch_writes("region", "zone");
-    fixture.migrate("ALTER TABLE $table DROP region, ADD zone text").await;
-    let fix = fixture.end_deployment_with_hold("has no column `region` any more").await;
+    fixture.switch_writes("aggregate_type", "category");
+    fixture.migrate("ALTER TABLE $table DROP aggregate_type, ADD category text").await;
+    let fix = fixture.end_deployment_with_hold("has no column `aggregate_type` any more").await;
     fixture.apply_fix(&fix).await;
 
-    fixture.wait_for_status("fill in `zone`").await;
-    fixture.migrate("UPDATE $table SET zone = 'area-' || id WHERE zone IS NULL").await;
+    fixture.wait_for_status("fill in `category`").await;
+    fixture.migrate("UPDATE $table SET category = 'order' WHERE category IS NULL").await;
     fixture.assert_settled().await;
     fixture.finish().await;
 }

@@ -1,11 +1,12 @@
 //! Tests rows in which neither the application nor the migration has filled a replacement column.
 
 use super::fixture::{Fixture, Mode, Timing};
+use crate::admin::setup::check;
 use crate::support::Server;
 
 on_postgres!(
     a_streamed_row_with_only_the_old_key_needs_one_reload,
-    polling_waits_while_a_key_may_be_a_volatile_default,
+    a_computed_default_passes_for_a_key_with_a_warning,
     polling_waits_after_a_partial_copy_and_a_full_update,
 );
 
@@ -35,16 +36,24 @@ async fn a_streamed_row_with_only_the_old_key_needs_one_reload(server: Server) {
     fixture.assert_settled().await;
 }
 
-async fn polling_waits_while_a_key_may_be_a_volatile_default(server: Server) {
-    let migration = "UPDATE $table SET note = order_id;
-                     ALTER TABLE $table DROP order_id, ADD job_id text DEFAULT random()::text;
-                     ALTER TABLE $table ALTER job_id DROP DEFAULT";
-    let mut fixture = fill_in_after_hold(server, migration).await;
-    let setting = "former_columns: {job_id: order_id, order_id: null}";
-    fixture.wait_for_status(setting).await;
-    fixture.paste_table_setting(setting);
-    fixture.reload().await;
-    fixture.assert_settled().await;
+async fn a_computed_default_passes_for_a_key_with_a_warning(server: Server) {
+    let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
+    fixture.start_without_parked_events().await;
+    let backlog_start = fixture.expected.len();
+    fixture.begin_deployment().await;
+    for record in &mut fixture.expected[backlog_start..] {
+        record["key"] = "computed".into();
+        record["aggregate_id"] = "computed".into();
+    }
+    let volatile = "concat('computed', left(random()::text, 0))";
+    fixture
+        .migrate(&format!("ALTER TABLE $table DROP order_id, ADD order_id text DEFAULT {volatile}"))
+        .await;
+
+    let words = ["column `order_id`", "replaces an earlier column"];
+    let fix = check(&fixture.settings).await.expect_finding_and_get_fix("warning", &words);
+    assert!(fix.contains("`former_columns: {order_id: null}`"), "{fix}");
+    fixture.end_deployment().await;
 }
 
 async fn polling_waits_after_a_partial_copy_and_a_full_update(server: Server) {
@@ -52,12 +61,6 @@ async fn polling_waits_after_a_partial_copy_and_a_full_update(server: Server) {
                      ALTER TABLE $table DROP order_id, ADD job_id text;
                      UPDATE $table SET job_id = note WHERE note = 'live';
                      UPDATE $table SET region = region";
-    let fixture = fill_in_after_hold(server, migration).await;
-    fixture.assert_settled().await;
-}
-
-/// `migration` must replace `order_id` with `job_id`, and save the old keys in `note`.
-async fn fill_in_after_hold(server: Server, migration: &str) -> Fixture {
     let mut fixture = Fixture::new(server, Mode::Polling, Timing::RelayDown).await;
     fixture.start_without_parked_events().await;
     fixture.begin_deployment().await;
@@ -67,9 +70,6 @@ async fn fill_in_after_hold(server: Server, migration: &str) -> Fixture {
     fixture.apply_fix(&fix).await;
 
     fixture.wait_for_status("fill in `job_id`").await;
-    fixture
-        .wait_until_true("SELECT bool_or(relay::text LIKE '%job_id%') FROM pgoutbox.relay")
-        .await;
     fixture.migrate("UPDATE $table SET job_id = coalesce(note, job_id)").await;
-    fixture
+    fixture.assert_settled().await;
 }

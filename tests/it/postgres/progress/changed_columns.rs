@@ -90,6 +90,7 @@ async fn a_subquery_on_the_outbox_does_not_change_its_meaning(fixture: Fixture) 
 }
 
 async fn a_column_hold_that_stops_the_stream_names_its_fix(mut fixture: Fixture) -> ScenarioResult {
+    fixture.name_event_type_column();
     fixture.admin_command(&["init"]);
     fixture.run_sql(UNPUBLISH_OUTBOX).await;
     fixture.insert_event(1).await;
@@ -104,9 +105,8 @@ async fn a_column_hold_that_stops_the_stream_names_its_fix(mut fixture: Fixture)
     let spans = code_spans(status["fix"].as_str().or(status["reason"].as_str()).unwrap());
     let setting = spans.iter().find(|span| span.starts_with("former_columns: ")).unwrap();
 
-    let mut table: Value = serde_saphyr::from_str(setting).unwrap();
-    table["table"] = json!("public.outbox");
-    fixture.set_source_option("tables", json!([table]));
+    let table: Value = serde_saphyr::from_str(setting).unwrap();
+    fixture.set_source_option("tables.0.former_columns", table["former_columns"].clone());
     relay.reload(&fixture.settings);
     expect_first_deliveries(&relay, &[1, 2]).await
 }

@@ -70,6 +70,12 @@ impl Fixture {
         self.settings = self.settings.clone().with(&format!("source.postgres.{key}"), value);
     }
 
+    /// Names the column `type` in the configuration, so that dropping it holds the table.
+    pub(super) fn name_event_type_column(&mut self) {
+        let table = json!({"table": "public.outbox", "columns": {"event_type": "type"}});
+        self.set_source_option("tables", json!([table]));
+    }
+
     /// Replaces the `xid` column with the status column `processed_at`, and selects polling, which is `mode: table`.
     pub(super) async fn poll_by_status_column(&mut self) {
         self.run_sql("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;

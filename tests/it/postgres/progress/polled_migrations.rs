@@ -123,8 +123,8 @@ async fn the_status_shows_the_current_fix_of_a_suspended_table(
     fixture.wait_processed().await;
 
     let insert = insert_event_sql("outbox", 2);
-    fixture.run_sql(&format!("{insert}; ALTER TABLE outbox DROP type, ADD type text")).await;
-    wait_for_gap_fix(&mut relay, "type: null").await;
+    fixture.run_sql(&format!("{insert}; ALTER TABLE outbox DROP payload, ADD payload jsonb")).await;
+    wait_for_gap_fix(&mut relay, "payload: null").await;
     fixture.run_sql("ALTER TABLE outbox DROP aggregate_id, ADD aggregate_id text").await;
     wait_for_gap_fix(&mut relay, "aggregate_id: null").await;
     expect_equal(&delivered_numbers(&relay), &[1])

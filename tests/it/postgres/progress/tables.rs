@@ -24,7 +24,7 @@ use super::fixture::{
 };
 use crate::support::{Relay, code_spans};
 
-/// Drops the event type's column, without which the relay does not read the table.
+/// Drops the event type's column, without which the relay does not read the table if the configuration names it.
 const DROP_USED_COLUMN: &str = "ALTER TABLE outbox DROP type";
 const RESTORE_USED_COLUMN: &str = "ALTER TABLE outbox ADD type text DEFAULT 'happened'";
 
@@ -250,7 +250,8 @@ async fn an_unlogged_partition_is_a_gap(fixture: Fixture) -> ScenarioResult {
     expect_first_deliveries(&relay, &[1, 2]).await
 }
 
-async fn no_row_overtakes_a_gap_while_a_column_is_missing(fixture: Fixture) -> ScenarioResult {
+async fn no_row_overtakes_a_gap_while_a_column_is_missing(mut fixture: Fixture) -> ScenarioResult {
+    fixture.name_event_type_column();
     fixture.admin_command(&["init"]);
     expect_order_despite_blocked_backfill(fixture, DROP_USED_COLUMN, RESTORE_USED_COLUMN).await
 }
@@ -263,6 +264,7 @@ async fn no_row_overtakes_a_gap_during_a_drain(mut fixture: Fixture) -> Scenario
 }
 
 async fn no_row_overtakes_a_gap_while_its_table_is_renamed(mut fixture: Fixture) -> ScenarioResult {
+    fixture.name_event_type_column();
     fixture.admin_command(&["init"]);
     let mut relay = start_with_blocked_backfill(&fixture, DROP_USED_COLUMN).await;
     fixture.wait_for_stored_state("registry @? '$.tables.*.pin'").await;

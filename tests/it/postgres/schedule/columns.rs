@@ -11,6 +11,7 @@ on_postgres!(
     scheduled_rows_wait_for_the_fix_of_a_replaced_column,
     scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted,
     rows_wait_for_a_column_that_only_the_schedule_has_replaced,
+    a_loss_covers_the_column_that_replaces_the_lost_one,
     genuine_nulls_do_not_stop_the_schedule,
     a_reused_column_name_does_not_receive_scheduled_values
 );
@@ -63,8 +64,13 @@ async fn scheduled_rows_follow_renamed_columns(server: Server) {
 
 async fn scheduled_rows_wait_for_the_fix_of_a_replaced_column(server: Server) {
     for mode in ["wal", "table"] {
-        let fixture =
-            Fixture::with_settings(server, |it| it.with("source.postgres.mode", mode)).await;
+        let fixture = Fixture::with_settings(server, |settings| {
+            let columns = json!({"event_type": "event_type"});
+            settings
+                .with("source.postgres.mode", mode)
+                .with("source.postgres.tables.0.columns", columns)
+        })
+        .await;
         fixture.run_sql("ALTER TABLE outbox DROP event_type, ADD kind text").await;
         fixture.add_events("first,second", "0").await;
 
@@ -81,7 +87,7 @@ async fn scheduled_rows_wait_for_the_fix_of_a_replaced_column(server: Server) {
 }
 
 async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server: Server) {
-    for (column, accepts_null) in [("aggregate_id", false), ("event_type", true)] {
+    for (column, accepts_null) in [("aggregate_id", false), ("payload", true)] {
         let fixture = Fixture::initialized(server).await;
         fixture.add_events("old", "-1 min").await;
         for table in ["outbox", SCHEDULE_TABLE] {
@@ -105,7 +111,7 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
 
         if accepts_null {
             reload_with_fix(&fixture, &mut relay, problem(&status, "schedule_failed").unwrap());
-            assert_eq!(wait_for_event_types(&mut relay, 2).await, [Value::Null, json!("new")]);
+            assert_eq!(wait_for_event_types(&mut relay, 2).await, ["old", "new"]);
         } else {
             fixture
                 .run_sql(&format!(
@@ -118,22 +124,30 @@ async fn scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted(server:
 }
 
 async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Server) {
-    let volatile = "concat('unknown', left(random()::text, 0))";
-    for (default, accepts_default) in [("NULL", false), ("'unknown'", true), (volatile, true)] {
+    // The event type is vital here only because the outbox requires it.
+    for (column, default, accepts_default) in
+        [("event_type", "NULL", false), ("aggregate_id", "'unknown'", true)]
+    {
         let fixture = Fixture::initialized(server).await;
         fixture.add_events("old,pending", "1 day").await;
-        fixture.run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP event_type, ADD event_type text DEFAULT {default}")).await;
+        fixture
+            .run_sql(&format!(
+                "ALTER TABLE {SCHEDULE_TABLE} DROP {column}, ADD {column} text DEFAULT {default}"
+            ))
+            .await;
         fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET deliver_at = now() - interval '1 min' WHERE schedule_id = 1")).await;
         fixture.add_events("new", "0").await;
 
         let mut relay = Relay::start(&fixture.settings);
-        relay.wait_for_log(&["scheduled events are delayed", "no value for `event_type`"]).await;
+        relay
+            .wait_for_log(&["scheduled events are delayed", &format!("no value for `{column}`")])
+            .await;
         let obstacle = wait_for_problem(&mut relay, "schedule_failed").await;
         assert_eq!(fixture.query_value("SELECT count(*) FROM outbox").await, "0");
 
         if accepts_default {
             reload_with_fix(&fixture, &mut relay, &obstacle);
-            assert_eq!(wait_for_event_types(&mut relay, 2).await, ["unknown", "new"]);
+            assert_eq!(wait_for_event_types(&mut relay, 2).await, ["old", "new"]);
         } else {
             fixture
                 .run_sql(&format!(
@@ -143,6 +157,21 @@ async fn rows_wait_for_a_column_that_only_the_schedule_has_replaced(server: Serv
             assert_eq!(wait_for_event_types(&mut relay, 2).await, ["old", "new"]);
         }
     }
+}
+
+async fn a_loss_covers_the_column_that_replaces_the_lost_one(server: Server) {
+    let fixture = Fixture::initialized(server).await;
+    fixture.add_events("old", "0").await;
+    for table in ["outbox", SCHEDULE_TABLE] {
+        fixture.run_sql(&format!("ALTER TABLE {table} DROP aggregate_id, ADD job_id text")).await;
+    }
+    let columns = json!({"aggregate_id": "job_id"});
+    let settings = fixture.settings.clone().with("source.postgres.tables.0.columns", columns);
+
+    let mut relay = Relay::start(&settings);
+    relay.wait_for_log(&["scheduled events are delayed", "no value for `job_id`"]).await;
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET job_id = 'k'")).await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["old"]);
 }
 
 async fn genuine_nulls_do_not_stop_the_schedule(server: Server) {

@@ -1,15 +1,12 @@
-//! Requires proof that replacing a key column has left a row's key unchanged. A table read checks its rows here. For a streamed or
-//! parked row, this module pairs the new key columns with the old ones, and the router compares their values.
+//! Pairs the new key columns of a streamed or parked row with the old ones, so that the router can compare their values.
 //!
 //! A column's *predecessor* is the column that it replaces. It is *declared* if the setting `former_columns` has the entry `NEW: OLD`,
 //! and *displaced* if events stopped using it while it still existed. A *`null` entry*, `NAME: null`, accepts the rows as they are.
 //! A column's `number` is its `attnum`, and its `index` is its position in the row.
 
 use super::{ColumnResolver, NumberedRow};
-use crate::outbox::{ReplacedKey, types};
-use crate::postgres::table::creation_time::MAX_UTC_OFFSET_MICROS;
-use crate::postgres::table::history::lost_values::AgeEvidence;
-use crate::postgres::table::history::{TableRow, advice};
+use crate::outbox::ReplacedKey;
+use crate::postgres::table::history::advice;
 use crate::primitives::failure::Failure;
 
 /// A column of the row from which the key may have come before.
@@ -23,75 +20,6 @@ struct OldColumn<'a> {
 }
 
 impl ColumnResolver {
-    /// Fails if a row that was read from the table may have had another key before a replacement. While the old column exists,
-    /// the two values are compared.
-    ///
-    /// Once it is dropped, a row passes if the application must have written its new key. All rows pass in a resend, or if a predecessor
-    /// is declared, but only if the new column's defaults are known: `check_for_lost_values` needs them to find the rows whose keys were
-    /// not copied. If the defaults are unknown, only a `null` entry releases an older row.
-    pub fn check_for_changed_keys<'a>(
-        &self,
-        rows: impl Iterator<Item = TableRow<'a>>,
-        is_resend: bool,
-    ) -> Result<(), Failure> {
-        let keys: Vec<_> = self.replacements().filter(|it| it.is_in_key).collect();
-        if keys.is_empty() {
-            return Ok(());
-        }
-        let rows: Vec<_> = rows.collect();
-        let mut unproven = Vec::new();
-        for key in keys {
-            // A replacement that an earlier release accepted has no recorded definition, and needs no proof.
-            let Some(definition) = self.history.definitions.get(&key.number) else { continue };
-            let has_default = self.current.computed_defaults.contains(&key.number)
-                || self.current.constant_defaults.contains_key(&key.number);
-            let are_defaults_known = !self.history.unknown_defaults.contains(&key.number);
-            let is_declared = self.config.former_columns.contains_key(key.name);
-            let is_copied = are_defaults_known && (is_declared || is_resend);
-            // In an expand-and-contract migration, an `UPDATE` is how the older rows get their keys.
-            let accepts_updates =
-                are_defaults_known && self.history.was_seen_beside_old_column(key.number);
-
-            let may_have_changed = |row: TableRow<'_>| {
-                // The application has written the value itself if the column has no default, and the row is newer than its definition.
-                let is_explicit =
-                    !has_default && !key.may_precede(row.xid, definition.next_xid as u32);
-                let seems_new = is_explicit || key.has_later_xid(row);
-                let has_own_key =
-                    seems_new && (accepts_updates || !key.may_be_updated_old_row(row));
-                key.differs_from_old(row).unwrap_or(!(has_own_key || is_copied))
-            };
-            if rows.iter().copied().any(may_have_changed) {
-                unproven.push(key.name);
-            }
-        }
-        advice::unproven_keys(&self.config, &unproven).map_or(Ok(()), Err)
-    }
-
-    /// Returns the columns of `row` that can show it to be newer than the replacement of a key by the column `key_number`.
-    /// Returns `None` if an earlier release saw that replacement completed.
-    pub(super) fn age_evidence(
-        &self,
-        row: &NumberedRow<'_>,
-        key_number: i16,
-    ) -> Option<AgeEvidence> {
-        let completed_at_micros = *self.history.completed_at_micros.get(&key_number)?;
-        // A column that was added later may show the time of its own migration in the older rows.
-        let index_unless_added_later = |number: i16| {
-            let was_added_later = number > key_number && self.history.was_added(number);
-            if was_added_later { None } else { row.index_of_number(number) }
-        };
-        let created_at = self.current.number_of(self.current_name("created_at"));
-        let has_time_zone =
-            created_at.and_then(|it| self.current.type_of(it)) == Some(types::TIMESTAMPTZ);
-        let max_lead_micros = if has_time_zone { 0 } else { MAX_UTC_OFFSET_MICROS };
-        Some(AgeEvidence {
-            xid_index: self.current.xid_column.and_then(index_unless_added_later),
-            created_at_index: created_at.and_then(index_unless_added_later),
-            min_created_at_micros: completed_at_micros + max_lead_micros,
-        })
-    }
-
     /// Fails if a row can still have its key in a predecessor of the column `name`, whose hash would then select the wrong shard.
     pub fn check_shard_column(&self, name: &str) -> Result<(), Failure> {
         let row = self.current_row();
@@ -145,7 +73,7 @@ impl ColumnResolver {
                 defaults: self.known_defaults(number).into_iter().map(str::to_owned).collect(),
                 hold_if_unfilled: (!old.is_declared)
                     .then(|| advice::unfilled_key(&self.config, name, old.name, &proposal)),
-                hold_if_different: (must_agree && history.definitions.contains_key(&number))
+                hold_if_different: must_agree
                     .then(|| advice::different_key(&self.config, name, old.name)),
             });
         }

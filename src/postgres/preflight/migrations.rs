@@ -1,0 +1,76 @@
+//! Tells `check` which events wait, or can come to wait, because of a migration that the table's current columns no longer reveal.
+//! An operator can thus run the `check` of a new release, and apply its fixes before the upgrade.
+
+use std::collections::HashMap;
+
+use super::{COLUMNS_SUBJECT, Context};
+use crate::outbox::Shape;
+use crate::postgres::client::{HasSqlState as _, SqlState};
+use crate::postgres::store::parked::waiting_shapes;
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Catalog, ColumnHistory};
+use crate::primitives::failure::Failure;
+use crate::report::finding::{Finding, Level};
+
+/// Warns of the migrations that the relay has yet to catch up with. After that, a note remains if rows can wait in a resend.
+pub(super) fn check_table_rows(state: &State, catalog: &Catalog) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut reported = HashMap::new();
+    for table in catalog.tables.values().filter(|table| table.shape.bindings.hold.is_none()) {
+        for note in table.resolver.migrations_since(&ColumnHistory::default()) {
+            let is_pending = state.caught_up_xid(table) <= note.noticed_xid;
+            // A migration changes every tenant's table, so the first one with such findings stands for its pattern.
+            let pattern = table.config.pattern.as_ref();
+            let is_repeated = pattern.is_some_and(|pattern| {
+                *reported.entry((pattern, is_pending, note.can_hold)).or_insert(table.oid)
+                    != table.oid
+            });
+            if is_repeated {
+                continue;
+            }
+            if is_pending {
+                findings.push(warning(&note.warning));
+            } else if note.can_hold {
+                let fix = note.warning.known_fix().unwrap_or_default();
+                findings.push(Finding::ok(COLUMNS_SUBJECT, format!("{}; {fix}", note.warning)));
+            }
+        }
+    }
+    findings
+}
+
+/// Reports the parked events whose columns hold their table, even if the relay has not tried them with this configuration yet.
+pub(super) async fn check_parked_events(
+    context: &Context<'_>,
+    slot: &str,
+    catalog: &Catalog,
+) -> Vec<Finding> {
+    let shapes = match waiting_shapes(context.session, slot, &context.config.source, catalog).await
+    {
+        Ok(shapes) => shapes,
+        // Other checks report a missing table or privilege, with its fix.
+        Err(failure)
+            if failure.is_any(&[SqlState::UNDEFINED_TABLE, SqlState::INSUFFICIENT_PRIVILEGE]) =>
+        {
+            return Vec::new();
+        }
+        Err(failure) => return vec![warning(&failure)],
+    };
+    // The hold of a table's current columns is reported already, and its fix comes first.
+    let is_table_held = |shape: &Shape| {
+        let mut current = catalog.tables.values().map(|table| &table.shape);
+        current.any(|it| {
+            it.bindings.hold.is_some() && it.schema == shape.schema && it.table == shape.table
+        })
+    };
+    let shapes = shapes.into_iter().filter(|shape| !is_table_held(shape));
+    let holds = shapes.filter_map(|shape| shape.bindings.hold);
+    let failures = holds.map(|hold| {
+        Failure::fixable(format!("a parked event holds its table: {}", hold.message)).fix(hold.fix)
+    });
+    failures.map(|failure| Finding::from_failure(COLUMNS_SUBJECT, &failure)).collect()
+}
+
+fn warning(failure: &Failure) -> Finding {
+    Finding { severity: Level::Warning, ..Finding::from_failure(COLUMNS_SUBJECT, failure) }
+}

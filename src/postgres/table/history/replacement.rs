@@ -1,0 +1,52 @@
+//! Decides whether a row that is read from the table must wait, because a migration may not have copied its value to a new column.
+//!
+//! Unlike a streamed or parked row, such a row has today's columns, and is sent with the values that it has now. The exception is a
+//! *blank* in a replaced [vital](super::used::UsedName::is_vital) column: NULL or, in the key, a constant default. A genuine blank
+//! cannot be told from a lost value, so both wait until they are filled in, or a `null` entry in `former_columns` accepts them.
+//!
+//! No row is dated. Instead, each read has a *caught-up ID*: the relay has processed every row that was committed before the server's
+//! next transaction ID had that value. A replacement that the relay noticed at a lower ID is *closed*, because `DROP COLUMN` waits
+//! for all writers, so only newer rows are left. Any other replacement is *open*. With the ID 0, as in a resend, all are open.
+
+use crate::outbox::{Tuple, Value};
+
+/// A vital column that events use in place of an earlier one, and whose blanks no `null` entry accepts.
+pub(super) struct Replacement<'a> {
+    pub(super) name: &'a str,
+    /// The column's position in a row.
+    pub(super) index: usize,
+    pub(super) is_in_key: bool,
+    /// The values other than NULL that count as blanks.
+    pub(super) defaults: Vec<&'a str>,
+    /// The positions of the old columns, for comparing values. It is empty once any of them is dropped.
+    pub(super) old_indexes: Vec<usize>,
+    /// The server's next transaction ID when the relay noticed that values may be gone. It is `None` while the old columns have them all.
+    pub(super) lost_at: Option<u64>,
+}
+
+impl Replacement<'_> {
+    /// Whether the row has a blank that may stand for another value.
+    pub(super) fn may_lack_value(&self, row: &Tuple, caught_up_xid: u64) -> bool {
+        let is_open = self.lost_at.is_some_and(|lost_at| caught_up_xid <= lost_at);
+        self.is_blank(row) && (is_open || self.differs_from_old(row))
+    }
+
+    /// Whether the row has one key in the new column, and another in an old one.
+    pub(super) fn has_changed_key(&self, row: &Tuple) -> bool {
+        self.is_in_key && !self.is_blank(row) && self.differs_from_old(row)
+    }
+
+    /// Whether an old column has another value, other than NULL.
+    fn differs_from_old(&self, row: &Tuple) -> bool {
+        let mut old_values = self.old_indexes.iter().map(|index| row.value(*index));
+        old_values.any(|old| old != Some(Value::Null) && old != row.value(self.index))
+    }
+
+    fn is_blank(&self, row: &Tuple) -> bool {
+        match row.value(self.index) {
+            Some(Value::Null) => true,
+            Some(Value::Text(text)) => self.defaults.iter().any(|it| it.as_bytes() == text),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Tests when the NULL in a replaced key column makes a row wait, and that harmless migrations make none wait.
+
+use serde_json::json;
+
+use super::fixture::{
+    Fixture, ScenarioResult, advance_xid_sql, delivered_numbers, expect_equal,
+    expect_first_deliveries, insert_event_sql,
+};
+use crate::support::Relay;
+
+scenarios!(
+    a_key_that_is_replaced_in_an_empty_table_holds_nothing,
+    a_null_key_is_sent_once_polling_by_status_has_caught_up,
+    a_new_tenant_replays_its_migrations,
+    a_restore_sends_copied_keys,
+    a_restore_on_a_new_server_holds_lost_keys,
+    an_optional_column_is_added_and_dropped_again,
+);
+
+const REPLACE_KEY: &str = "ALTER TABLE outbox DROP aggregate_id, ADD aggregate_id text";
+const REPLACE_AND_COPY_KEY: &str =
+    "ALTER TABLE outbox ADD new_id text; UPDATE outbox SET new_id = aggregate_id;
+    ALTER TABLE outbox DROP aggregate_id; ALTER TABLE outbox RENAME new_id TO aggregate_id";
+
+async fn a_key_that_is_replaced_in_an_empty_table_holds_nothing(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.poll_by_status_column().await;
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.run_sql(REPLACE_KEY).await;
+    fixture.insert_event(1).await;
+    expect_first_deliveries(&relay, &[1]).await?;
+
+    relay.wait_for_log(&["replaces an earlier column", "{aggregate_id: null}"]).await;
+    expect_equal(&relay.log().matches("replaces an earlier column").count(), &1)
+}
+
+async fn a_null_key_is_sent_once_polling_by_status_has_caught_up(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.poll_by_status_column().await;
+    fixture.admin_command(&["init"]);
+    fixture.run_sql(REPLACE_KEY).await;
+    let mut relay = fixture.start_relay().await;
+    fixture.wait_for_stored_state("registry @? '$.tables.*.caught_up_xid ? (@ > 0)'").await;
+    insert_event_without_key(&fixture, 1).await;
+    expect_first_deliveries(&relay, &[1]).await?;
+    fixture.wait_processed().await;
+    assert!(relay.terminate().await.success());
+
+    // An earlier release did not store that it had caught up, and the upgrade must hold nothing.
+    let forget = "UPDATE pgoutbox.relay SET epoch = txid_current(),
+                      resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'caught_up_xid']
+                  WHERE slot LIKE '%/state'";
+    fixture.run_sql(forget).await;
+    insert_event_without_key(&fixture, 2).await;
+    expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+/// The tenant is published late, so its first event is read from the table, and all other tenants wait for that.
+async fn a_new_tenant_replays_its_migrations(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("tables", json!(["public.outbox*"]));
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
+    fixture.run_sql("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL, event_type text); GRANT SELECT ON outbox_2 TO $name").await;
+    fixture.wait_for_stored_state("registry::text ~ 'outbox_2'").await;
+
+    let replace_key = REPLACE_AND_COPY_KEY.replace("outbox", "outbox_2");
+    let insert = insert_event_sql("outbox_2", 1);
+    fixture
+        .run_sql(&format!("{replace_key}; ALTER TABLE outbox_2 DROP event_type; {insert}"))
+        .await;
+    fixture.run_sql("ALTER PUBLICATION $name ADD TABLE outbox_2").await;
+    expect_first_deliveries(&relay, &[1]).await?;
+    fixture.insert_event(2).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+async fn a_restore_sends_copied_keys(mut fixture: Fixture) -> ScenarioResult {
+    let relay = recover_on_new_server_after(&mut fixture, REPLACE_AND_COPY_KEY).await?;
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+async fn a_restore_on_a_new_server_holds_lost_keys(mut fixture: Fixture) -> ScenarioResult {
+    let mut relay = recover_on_new_server_after(&mut fixture, REPLACE_KEY).await?;
+    relay
+        .wait_status("the fix", |status| status.to_string().contains("fill in `aggregate_id`"))
+        .await;
+    expect_equal(&delivered_numbers(&relay).len(), &0)?;
+
+    fixture.run_sql("UPDATE outbox SET aggregate_id = 'a'").await;
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+async fn an_optional_column_is_added_and_dropped_again(mut fixture: Fixture) -> ScenarioResult {
+    let route = json!({"trace_context": {"column": "traceparent", "optional": true}});
+    fixture.settings = fixture.settings.clone().with("routes", json!([route]));
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.run_sql("ALTER TABLE outbox ADD traceparent text").await;
+    fixture.insert_event(1).await;
+    fixture.wait_for_stored_state("registry::text ~ 'traceparent'").await;
+
+    fixture.run_sql("ALTER TABLE outbox DROP traceparent").await;
+    fixture.insert_event(2).await;
+    relay.wait_for_log(&["`traceparent`", "events are sent without it"]).await;
+    expect_first_deliveries(&relay, &[1, 2]).await
+}
+
+/// Delivers event 1 before `migration` and event 2 after it. Then it restores the database on a server with lower transaction IDs,
+/// runs `recover`, and starts a relay there.
+async fn recover_on_new_server_after(
+    fixture: &mut Fixture,
+    migration: &str,
+) -> Result<Relay, String> {
+    fixture.run_sql(&advance_xid_sql(5000)).await;
+    fixture.admin_command(&["init"]);
+    fixture.insert_event(1).await;
+    fixture.run_sql(migration).await;
+    fixture.insert_event(2).await;
+    let mut relay = fixture.start_relay().await;
+    expect_first_deliveries(&relay, &[1, 2]).await?;
+    fixture.wait_processed().await;
+    assert!(relay.terminate().await.success());
+
+    fixture.restore_on_new_server().await;
+    fixture.admin_command(&["recover"]);
+    Ok(Relay::start(&fixture.settings))
+}
+
+async fn insert_event_without_key(fixture: &Fixture, n: u32) {
+    fixture.run_sql(&insert_event_sql("outbox", n).replace("'a'", "NULL")).await;
+}
