@@ -313,7 +313,7 @@ fn tables_entry(config: &TableConfig) -> String {
     let table = TableName::from(config);
     match &config.pattern {
         Some(pattern) => format!(
-            "the `tables` entry for `{pattern}` (which applies to `{table}` and all other matching tables)"
+            "the `tables` entry for `{pattern}` (or, to affect no other table, in a copy of that entry for `{table}`)"
         ),
         None => format!("the `tables` entry for `{table}`"),
     }

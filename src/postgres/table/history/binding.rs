@@ -347,7 +347,7 @@ impl ColumnResolver {
                 }
             } else if !used.is_optional() {
                 let successor = self
-                    .possible_successors(number, is_essential)
+                    .possible_successors(number, is_essential || used.is_in_key)
                     .find(|it| !proposed.contains(it));
                 proposed.extend(successor);
                 problems.push((used, ColumnProblem::Dropped { successor }));
@@ -413,7 +413,7 @@ impl ColumnResolver {
     }
 
     /// Returns the unused columns that may have replaced the `dropped` one, with those of its type first. They were added along with
-    /// the drop or later. For an essential value, those that were added before it qualify too.
+    /// the drop or later. For an essential value or a key, those that were added before it qualify too.
     fn possible_successors(&self, dropped: i16, is_essential: bool) -> impl Iterator<Item = &str> {
         let numbers = || self.current.by_number.keys().copied();
         let drop = self.history.dropped.get(&dropped);
