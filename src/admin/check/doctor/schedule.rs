@@ -6,7 +6,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables};
 use crate::postgres::preflight::Context;
 use crate::primitives::failure::Failure;
-use crate::report::finding::Finding;
+use crate::report::finding::{Finding, Level};
 
 const SUBJECT: &str = "schedule";
 
@@ -34,6 +34,9 @@ pub(super) async fn check(
         // An obstacle means that the relay cannot use the table at all, which was reported above.
         if status.obstacle.is_none() {
             findings.extend(check_owner_and_sequence(table, session).await?);
+            // A failure to read the rows, as during a migration, is a warning too.
+            let lost_values = table.future_lost_values(session).await.unwrap_or_else(Some);
+            findings.extend(lost_values.as_ref().map(warning));
         }
     }
 
@@ -71,9 +74,7 @@ async fn check_owner_and_sequence(
     table: &ScheduleTable,
     session: &SqlSession,
 ) -> Result<Vec<Finding>, Failure> {
-    let owner = table.wrong_owner(session).await?.map(|failure| {
-        Finding::warning(SUBJECT, failure.to_string()).fix(failure.known_fix().unwrap_or_default())
-    });
+    let owner = table.wrong_owner(session).await?.as_ref().map(warning);
     // `sequence_repair` changes nothing. If the sequence is behind, it returns the SQL that would advance it.
     let sequence = table.sequence_repair(session).await?.map(|repair| {
         let cause = format!(
@@ -83,4 +84,8 @@ async fn check_owner_and_sequence(
         Finding::warning(SUBJECT, cause).fix(format!("`{repair}`"))
     });
     Ok(owner.into_iter().chain(sequence).collect())
+}
+
+fn warning(failure: &Failure) -> Finding {
+    Finding { severity: Level::Warning, ..Finding::from_failure(SUBJECT, failure) }
 }

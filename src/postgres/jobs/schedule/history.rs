@@ -143,7 +143,11 @@ impl ScheduleTable {
         if !change.lost_names.is_empty() {
             self.describe_outbox(session, source).await?;
         }
-        for column in self.event_columns.iter().filter(|it| change.lost_names.contains(&it.name)) {
+        let is_lost = |name: &String| change.lost_names.contains(name);
+        let columns = self.event_columns.iter();
+        for column in
+            columns.filter(|it| is_lost(&it.name) || it.replaced_names.iter().any(is_lost))
+        {
             warn!(
                 table = %self.name,
                 column = column.name,

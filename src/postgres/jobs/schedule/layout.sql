@@ -41,9 +41,9 @@ WITH pair AS (
     FROM paired, (SELECT $history$::jsonb AS history) AS stored, jsonb_each_text(history -> 'losses') AS loss (lost_name, noticed_micros)
     WHERE attname = ANY ($vital_columns$) AND NOT is_fresh
       -- A loss also covers the outbox column that was renamed from the lost name, or has replaced it.
-      AND (lost_name = coalesce(source_name, attname) OR lost_name NOT IN (SELECT attname FROM target)
-           AND (lost_name, attname) IN (SELECT * FROM unnest($former_names$, $current_names$)
-                                        UNION ALL SELECT * FROM unnest($replaced_names$, $replacement_names$)))
+      AND (lost_name = coalesce(source_name, attname)
+           OR lost_name NOT IN (SELECT attname FROM target) AND (lost_name, attname) IN (SELECT * FROM unnest($former_names$, $current_names$))
+           OR (lost_name, attname) IN (SELECT * FROM unnest($replaced_names$, $replacement_names$)))
 ), obstacles (rank, obstacle, fix) AS (
     SELECT 1, 'the table or its outbox does not exist', NULL FROM pair WHERE outbox IS NULL OR schedule IS NULL
     UNION ALL

@@ -10,8 +10,9 @@ use super::table::{INDEX_SCAN_LIMITS, ScheduleTable};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
-/// Lists the columns that have lost a value in the first due rows. Its limit exceeds the rows that one round moves to the outbox.
-const AFFECTED_COLUMNS: &str = "
+/// Lists the columns that have lost a value in the first due rows. The `LIMIT` is larger than one round's batch, so it includes the row
+/// that has stopped the round.
+const LOST_IN_DUE_ROWS: &str = "
 SELECT DISTINCT unnest(names) AS name FROM (
     (SELECT $lost_columns$ AS names FROM $schedule$ AS candidate
      WHERE error IS NULL AND deliver_at <= now() ORDER BY deliver_at, schedule_id LIMIT 100000)
@@ -19,13 +20,20 @@ SELECT DISTINCT unnest(names) AS name FROM (
     SELECT $lost_columns$ FROM $schedule$ AS candidate WHERE error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now()
 ) AS due";
 
+/// The same for the first rows that are not due yet. The `LIMIT` keeps `check` quick.
+const LOST_IN_PENDING_ROWS: &str = "
+SELECT DISTINCT unnest(names) AS name FROM (
+    SELECT $lost_columns$ AS names FROM $schedule$ AS candidate
+    WHERE error IS NULL AND deliver_at > now() ORDER BY deliver_at, schedule_id LIMIT 100000
+) AS pending";
+
 #[derive(Deserialize)]
 struct AffectedColumn {
     name: String,
 }
 
 impl ScheduleTable {
-    /// Returns the outbox's vital columns, and the other columns of its events in which it rejects NULL. Moving a row without such a
+    /// Returns the outbox's vital columns, and any other `NOT NULL` column that events use. Moving a row without such a
     /// value would fail, and let the later rows of its key overtake it.
     pub(super) fn vital_columns(&self) -> impl Iterator<Item = &str> {
         let is_required =
@@ -54,9 +62,32 @@ impl ScheduleTable {
         &self,
         session: &SqlSession,
     ) -> Result<Option<Failure>, Failure> {
+        let found = self.find_lost_values(session, LOST_IN_DUE_ROWS).await?;
+        Ok(found
+            .map(|(problem, fix)| self.obstacle_failure(&format!("due rows {problem}")).fix(fix)))
+    }
+
+    /// Returns the cause and the fix if rows will stop the schedule once they are due. [`Self::status`] must have run before.
+    pub async fn future_lost_values(
+        &self,
+        session: &SqlSession,
+    ) -> Result<Option<Failure>, Failure> {
+        let found = self.find_lost_values(session, LOST_IN_PENDING_ROWS).await?;
+        let Some((problem, fix)) = found else { return Ok(None) };
+        let message =
+            format!("`{}` will stop at rows that are not due yet: they {problem}", self.name);
+        Ok(Some(Failure::fixable(message).fix(fix)))
+    }
+
+    /// Returns what the rows that `query` reads are missing, as the predicate of a sentence, and the fix.
+    async fn find_lost_values(
+        &self,
+        session: &SqlSession,
+        query: &str,
+    ) -> Result<Option<(String, String)>, Failure> {
         let Some(outbox) = self.described_outbox() else { return Ok(None) };
         let Some(lost_columns) = self.lost_columns_sql(session).await? else { return Ok(None) };
-        let sql = self.sql(AFFECTED_COLUMNS).replace("$lost_columns$", &lost_columns);
+        let sql = self.sql(query).replace("$lost_columns$", &lost_columns);
         let affected: Vec<AffectedColumn> =
             session.fetch(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await?;
 
@@ -68,7 +99,7 @@ impl ScheduleTable {
         columns.sort_unstable();
         let is_in_key =
             |name: &str| self.event_columns.iter().any(|it| it.name == name && it.is_in_key);
-        // Accepting NULL is no fix for these columns, because the outbox would reject the rows.
+        // Accepting NULL is no fix for these columns, because the outbox would reject the rows. A lost key may have a default instead.
         let mut required = columns.clone();
         required.retain(|name| {
             outbox.rejects_null(name) && (!is_in_key(name) || self.is_null_if_lost(name))
@@ -76,9 +107,8 @@ impl ScheduleTable {
 
         let names = if required.is_empty() { &columns } else { &required };
         let names = format!("`{}`", names.join("` and `"));
-        let mut problem = format!(
-            "due rows have no value for {names}, which a migration has dropped or replaced"
-        );
+        let mut problem =
+            format!("have no value for {names}, which a migration has dropped or replaced");
         let mut fix = format!("fill in {names} in the older rows, after adding any missing column");
         if required.is_empty() {
             fix += "; or to send the rows as they are, ";
@@ -89,6 +119,6 @@ impl ScheduleTable {
         } else {
             problem += ", and which the outbox requires";
         }
-        Ok(Some(self.obstacle_failure(&problem).fix(fix)))
+        Ok(Some((problem, fix)))
     }
 }

@@ -12,6 +12,7 @@ on_postgres!(
     scheduled_rows_wait_until_lost_values_are_filled_in_or_accepted,
     rows_wait_for_a_column_that_only_the_schedule_has_replaced,
     a_loss_covers_the_column_that_replaces_the_lost_one,
+    a_loss_counts_while_the_outbox_still_has_the_old_column,
     genuine_nulls_do_not_stop_the_schedule,
     a_reused_column_name_does_not_receive_scheduled_values
 );
@@ -169,6 +170,27 @@ async fn a_loss_covers_the_column_that_replaces_the_lost_one(server: Server) {
     let settings = fixture.settings.clone().with("source.postgres.tables.0.columns", columns);
 
     let mut relay = Relay::start(&settings);
+    relay.wait_for_log(&["scheduled events are delayed", "no value for `job_id`"]).await;
+    fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET job_id = 'k'")).await;
+    assert_eq!(wait_for_event_types(&mut relay, 1).await, ["old"]);
+}
+
+async fn a_loss_counts_while_the_outbox_still_has_the_old_column(server: Server) {
+    let mut fixture = Fixture::initialized(server).await;
+    fixture.add_events("old", "1 day").await;
+    fixture.run_sql("ALTER TABLE outbox ALTER aggregate_id DROP NOT NULL, ADD job_id text").await;
+    fixture
+        .run_sql(&format!("ALTER TABLE {SCHEDULE_TABLE} DROP aggregate_id, ADD job_id text"))
+        .await;
+    let columns = json!({"aggregate_id": "job_id"});
+    fixture.settings = fixture.settings.with("source.postgres.tables.0.columns", columns);
+
+    // `check` warns before the row is due.
+    let report = format!("{:?}", check(&fixture.settings).await);
+    assert!(report.contains("not due yet: they have no value for `job_id`"), "{report}");
+
+    make_due(&fixture, "old").await;
+    let mut relay = Relay::start(&fixture.settings);
     relay.wait_for_log(&["scheduled events are delayed", "no value for `job_id`"]).await;
     fixture.run_sql(&format!("UPDATE {SCHEDULE_TABLE} SET job_id = 'k'")).await;
     assert_eq!(wait_for_event_types(&mut relay, 1).await, ["old"]);
