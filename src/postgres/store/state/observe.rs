@@ -204,9 +204,10 @@ impl State {
             self.pin(table.oid, Repair::Backfill, "its publication changed");
         }
 
+        let last_round_xmax = self.checkpoint.progress.snapshot.xmax;
         self.edit_entry(table.oid, |entry| {
             entry.number_conditions(table);
-            entry.adopt_stored_replacements();
+            entry.initialize_caught_up_xid(last_round_xmax);
             entry.columns = Arc::clone(table.resolver.history());
             entry.mark =
                 entry.mark.as_ref().map(|status_column| status_column.with_current_name(table));

@@ -2,21 +2,22 @@
 
 use tracing::warn;
 
-use super::{State, TableEntry};
+use super::{Repair, State, TableEntry};
 use crate::postgres::table::{Catalog, Progress, Table};
 
 impl State {
-    /// Returns a transaction ID such that every unprocessed row of `table` was committed after the server's next ID had that value.
-    /// A migration that the relay noticed at a lower ID cannot have dropped the values of those rows.
+    /// Returns the `xmax` of a snapshot that sees none of the rows which the next read of `table` will find. A migration that the relay
+    /// noticed at a lower transaction ID cannot have dropped the values of those rows.
     pub fn caught_up_xid(&self, table: &Table) -> u64 {
         let Some(entry) = self.entry(table.oid) else { return 0 };
         if self.polled_status_column(table).is_some() {
             return entry.caught_up_xid.unwrap_or(0);
         }
-        // Without an `xid` column, a read starts from the horizon, and does not use the snapshot.
-        let start_of = |progress: &Progress| match table.xid_column {
-            Some(_) => progress.snapshot.xmax,
-            None => progress.horizon,
+        // A backfill also reads the rows without a usable `xid`. No snapshot covers those, so only the progress horizon bounds their age.
+        let is_backfill = entry.pin.as_ref().is_some_and(|pin| pin.repair != Repair::Poll);
+        let reads_by_xid = table.xid_column.is_some() && !is_backfill;
+        let start_of = |progress: &Progress| {
+            if reads_by_xid { progress.snapshot.xmax } else { progress.horizon }
         };
         let inherited = entry.pin.iter().flat_map(|pin| &pin.inherited);
         inherited
@@ -39,10 +40,10 @@ impl State {
 }
 
 impl TableEntry {
-    /// Sets `caught_up_xid` if an earlier release wrote the entry. That release pinned a table whose rows had to wait, so any other table
-    /// has caught up with its stored replacements. This must precede any update of the entry's history.
-    pub(super) fn adopt_stored_replacements(&mut self) {
-        let passed = self.columns.last_replacement_xid().filter(|_| self.pin.is_none());
-        self.caught_up_xid.get_or_insert(passed.map_or(0, |xid| xid + 1));
+    /// Sets `caught_up_xid` if an earlier release wrote the entry. `last_round_xmax` is from the snapshot of that release's last complete round of
+    /// polling, which has read every table that is not pinned.
+    pub(super) fn initialize_caught_up_xid(&mut self, last_round_xmax: u64) {
+        let caught_up_xid = if self.pin.is_some() { 0 } else { last_round_xmax };
+        self.caught_up_xid.get_or_insert(caught_up_xid);
     }
 }

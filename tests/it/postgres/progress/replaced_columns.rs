@@ -11,6 +11,8 @@ use crate::support::Relay;
 scenarios!(
     a_key_that_is_replaced_in_an_empty_table_holds_nothing,
     a_null_key_is_sent_once_polling_by_status_has_caught_up,
+    an_upgrade_holds_lost_keys_that_the_earlier_release_has_not_reached,
+    a_row_without_an_xid_waits_for_its_lost_key,
     a_new_tenant_replays_its_migrations,
     a_restore_sends_copied_keys,
     a_restore_on_a_new_server_holds_lost_keys,
@@ -21,6 +23,11 @@ const REPLACE_KEY: &str = "ALTER TABLE outbox DROP aggregate_id, ADD aggregate_i
 const REPLACE_AND_COPY_KEY: &str =
     "ALTER TABLE outbox ADD new_id text; UPDATE outbox SET new_id = aggregate_id;
     ALTER TABLE outbox DROP aggregate_id; ALTER TABLE outbox RENAME new_id TO aggregate_id";
+
+/// Makes the stored state look like that of an earlier release, which did not record that it had caught up.
+const FORGET_CAUGHT_UP_XID: &str = "UPDATE pgoutbox.relay SET epoch = txid_current(),
+        resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'caught_up_xid']
+    WHERE slot LIKE '%/state'";
 
 async fn a_key_that_is_replaced_in_an_empty_table_holds_nothing(
     mut fixture: Fixture,
@@ -49,13 +56,39 @@ async fn a_null_key_is_sent_once_polling_by_status_has_caught_up(
     fixture.wait_processed().await;
     assert!(relay.terminate().await.success());
 
-    // An earlier release did not store that it had caught up, and the upgrade must hold nothing.
-    let forget = "UPDATE pgoutbox.relay SET epoch = txid_current(),
-                      resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'caught_up_xid']
-                  WHERE slot LIKE '%/state'";
-    fixture.run_sql(forget).await;
+    // The upgrade must hold nothing.
+    fixture.run_sql(FORGET_CAUGHT_UP_XID).await;
     insert_event_without_key(&fixture, 2).await;
     expect_first_deliveries(&fixture.start_relay().await, &[2]).await
+}
+
+async fn an_upgrade_holds_lost_keys_that_the_earlier_release_has_not_reached(
+    mut fixture: Fixture,
+) -> ScenarioResult {
+    fixture.poll_by_status_column().await;
+    fixture.admin_command(&["init"]);
+    let mut relay = fixture.start_relay().await;
+    fixture.insert_event(1).await;
+    fixture.wait_for_sql("NOT EXISTS (SELECT FROM outbox WHERE processed_at IS NULL)").await;
+    assert!(relay.terminate().await.success());
+
+    // `init` records the migration, but reads no row.
+    fixture.insert_event(2).await;
+    fixture.run_sql(REPLACE_KEY).await;
+    fixture.admin_command(&["init"]);
+    fixture.wait_for_stored_state("registry::text ~ 'replaced_at'").await;
+    fixture.run_sql(FORGET_CAUGHT_UP_XID).await;
+    expect_wait_until_keys_are_filled_in(&fixture, Relay::start(&fixture.settings), &[2]).await
+}
+
+/// Polling passes the migration without seeing the row, which only a later backfill finds.
+async fn a_row_without_an_xid_waits_for_its_lost_key(mut fixture: Fixture) -> ScenarioResult {
+    fixture.set_source_option("mode", "table");
+    fixture.admin_command(&["init"]);
+    let relay = fixture.start_relay().await;
+    let insert = insert_event_sql("outbox", 1);
+    fixture.run_sql(&format!("{insert}; UPDATE outbox SET xid = NULL; {REPLACE_KEY}")).await;
+    expect_wait_until_keys_are_filled_in(&fixture, relay, &[1]).await
 }
 
 /// The tenant is published late, so its first event is read from the table, and all other tenants wait for that.
@@ -83,14 +116,8 @@ async fn a_restore_sends_copied_keys(mut fixture: Fixture) -> ScenarioResult {
 }
 
 async fn a_restore_on_a_new_server_holds_lost_keys(mut fixture: Fixture) -> ScenarioResult {
-    let mut relay = recover_on_new_server_after(&mut fixture, REPLACE_KEY).await?;
-    relay
-        .wait_status("the fix", |status| status.to_string().contains("fill in `aggregate_id`"))
-        .await;
-    expect_equal(&delivered_numbers(&relay).len(), &0)?;
-
-    fixture.run_sql("UPDATE outbox SET aggregate_id = 'a'").await;
-    expect_first_deliveries(&relay, &[1, 2]).await
+    let relay = recover_on_new_server_after(&mut fixture, REPLACE_KEY).await?;
+    expect_wait_until_keys_are_filled_in(&fixture, relay, &[1, 2]).await
 }
 
 async fn an_optional_column_is_added_and_dropped_again(mut fixture: Fixture) -> ScenarioResult {
@@ -127,6 +154,21 @@ async fn recover_on_new_server_after(
     fixture.restore_on_new_server().await;
     fixture.admin_command(&["recover"]);
     Ok(Relay::start(&fixture.settings))
+}
+
+/// Checks that the relay delivers nothing and prints a fix, and that it delivers the events `numbers` once their keys are filled in.
+async fn expect_wait_until_keys_are_filled_in(
+    fixture: &Fixture,
+    mut relay: Relay,
+    numbers: &[u32],
+) -> ScenarioResult {
+    relay
+        .wait_status("the fix", |status| status.to_string().contains("fill in `aggregate_id`"))
+        .await;
+    expect_equal(&delivered_numbers(&relay).len(), &0)?;
+
+    fixture.run_sql("UPDATE outbox SET aggregate_id = 'a'").await;
+    expect_first_deliveries(&relay, numbers).await
 }
 
 async fn insert_event_without_key(fixture: &Fixture, n: u32) {
