@@ -258,7 +258,7 @@ impl Preflight {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
             self.findings
                 .extend(gaps.into_iter().map(|gap| slot::gap_finding(&stored.row.slot, gap)));
-            self.findings.extend(migrations::check_table_rows(state, catalog));
+            self.findings.extend(migrations::check_past_migrations(state, catalog));
             let parked = migrations::check_parked_events(context, &stored.row.slot, catalog);
             self.findings.extend(Box::pin(parked).await);
         }

@@ -1,4 +1,4 @@
-//! Tells `check` which events wait, or can come to wait, because of a migration that the table's current columns no longer reveal.
+//! Tells `check` which events wait, or can come to wait, because of a past migration, which only the column history shows.
 //! An operator can thus run the `check` of a new release, and apply its fixes before the upgrade.
 
 use std::collections::HashMap;
@@ -12,8 +12,8 @@ use crate::postgres::table::{Catalog, ColumnHistory};
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 
-/// Warns of the migrations that the relay has yet to catch up with. After that, a note remains if rows can wait in a resend.
-pub(super) fn check_table_rows(state: &State, catalog: &Catalog) -> Vec<Finding> {
+/// Warns of the migrations that the relay has yet to catch up with. Once it has, an OK finding remains if rows can wait in a resend.
+pub(super) fn check_past_migrations(state: &State, catalog: &Catalog) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut reported = HashMap::new();
     for table in catalog.tables.values().filter(|table| table.shape.bindings.hold.is_none()) {
@@ -22,8 +22,9 @@ pub(super) fn check_table_rows(state: &State, catalog: &Catalog) -> Vec<Finding>
             // A migration changes every tenant's table, so the first one with such findings stands for its pattern.
             let pattern = table.config.pattern.as_ref();
             let is_repeated = pattern.is_some_and(|pattern| {
-                *reported.entry((pattern, is_pending, note.can_hold)).or_insert(table.oid)
-                    != table.oid
+                let first_table =
+                    *reported.entry((pattern, is_pending, note.can_hold)).or_insert(table.oid);
+                first_table != table.oid
             });
             if is_repeated {
                 continue;

@@ -1,9 +1,9 @@
 //! Limits a socket's receive buffer while the relay reads, and lets it grow while the relay does not.
 //!
 //! The TCP window is a promise to accept that many bytes, but small segments need more memory than their bytes. The kernel normally
-//! keeps its promise by enlarging the buffer. If the size is locked or has reached the system's maximum, it drops a segment instead, which
-//! the server retransmits with exponential backoff. Reading again does not shorten that backoff, so after a long pause or outage the
-//! stream would stay silent for up to two minutes.
+//! keeps its promise by enlarging the buffer. If `SO_RCVBUF` has *locked* the size, or it has reached the system's maximum, the kernel drops
+//! a segment instead, which the server retransmits with exponential backoff. Reading again does not shorten that backoff, so after
+//! a long pause or outage the stream would stay silent for up to two minutes.
 //!
 //! The buffer must therefore be unlocked, and far below the maximum, whenever the relay stops reading. The kernel's autotuning would grow
 //! it to that maximum in a backlog. Autotuning runs only during a read, so the size is locked for just that time.
@@ -18,8 +18,8 @@ use super::pacing::MIN_WINDOW_BYTES;
 
 /// The throughput that the window should allow. A walsender sends less than half of this.
 const WINDOW_BYTES_PER_MICROSECOND: usize = 400;
-/// How many times larger than the requested size the buffer must be able to become. The kernel doubles the request, and a window of the
-/// smallest pgoutput messages needs about eight times that.
+/// How many times larger than the requested size the buffer must be able to become. The kernel doubles the request, and a window full of
+/// tiny messages takes about eight times the doubled size in kernel memory.
 const GROWTH_FACTOR: usize = 16;
 /// Has the minimum, initial and maximum size of a TCP receive buffer.
 const SYSTEM_SIZES_PATH: &str = "/proc/sys/net/ipv4/tcp_rmem";

@@ -1,7 +1,7 @@
 //! Records that `init` has created a slot, in the transaction that creates it.
 //!
-//! `init` can store a relay's state only once it knows the slot's position. If it is interrupted in between, this record tells the slot from
-//! another client's, which would get no automatic WAL budget and which `drop` would keep.
+//! `init` can store a relay's state only once it knows the slot's position. If it is interrupted in between, this record distinguishes the slot
+//! from another client's, which would get no automatic WAL budget and which `drop` would keep.
 //!
 //! The record is the otherwise empty state row, `<slot>/state`, with the slot's position in `created_lsn`. It applies only while the slot
 //! is still at that position, so it never claims a slot that another client has advanced or has created again.

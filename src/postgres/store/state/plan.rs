@@ -25,8 +25,8 @@ pub enum TablePlan<'a> {
     Backfill(&'a BackfillTarget),
     /// The table is held until an operator removes the obstacle, and is then backfilled.
     ///
-    /// Its new rows cannot be left to the backfill, because only the WAL has deleted rows, dropped values and the commit order. Nor can
-    /// they be parked, because the slot would pass them, and the rows of the gap would be queued behind them.
+    /// The stream cannot skip new rows and leave them to the backfill: by then they may be deleted or have lost columns, and their commit
+    /// order is unknown. Nor can they be parked, because the slot would pass them, and the rows of the gap would be queued behind them.
     Hold(BackfillObstacle),
     /// The table keeps streaming, because an automatic backfill would be unsafe. The relay compares its unprocessed rows with the
     /// streamed ones, and removes the pin if the slot has missed none.
@@ -96,6 +96,7 @@ impl State {
             // the privileges are considered only once the publication covers the table.
             let expects_backfill = match obstacle {
                 BackfillObstacle::Unpublished => has_order_column,
+                // The module `grant` decides whether the privilege can be expected.
                 BackfillObstacle::NoSelect if !self.awaits_grant(table) => false,
                 _ => has_order_column && !filters_origin,
             };

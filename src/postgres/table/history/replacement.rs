@@ -4,9 +4,9 @@
 //! *blank* in a replaced [vital](super::used::UsedName::is_vital) column: NULL or, in the key, a constant default. A genuine blank
 //! cannot be told from a lost value, so both wait until they are filled in, or a `null` entry in `former_columns` accepts them.
 //!
-//! No row is dated. Instead, each read has a *caught-up ID*: the relay has processed every row that was committed before the server's
-//! next transaction ID had that value. A replacement that the relay noticed at a lower ID is *closed*, because `DROP COLUMN` waits
-//! for all writers, so only newer rows are left. Any other replacement is *open*. With the ID 0, as in a resend, all are open.
+//! The relay does not work out when a row was written. Instead, each read has a `caught_up_xid`: the `xmax` of a snapshot whose rows are
+//! all processed. A replacement that the relay noticed at a lower transaction ID is *closed*, because `DROP COLUMN` waits for all
+//! writers, so only newer rows are left. Any other replacement is *open*. With the value 0, as in a resend, all are open.
 
 use crate::outbox::{Tuple, Value};
 

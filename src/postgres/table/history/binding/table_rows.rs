@@ -20,7 +20,7 @@ pub struct EventColumn {
     pub replaced_names: Vec<String>,
 }
 
-/// A warning that a column which events use was replaced, or was dropped without a hold.
+/// A warning that a column which events use was replaced, or was dropped but is optional.
 pub struct MigrationNote {
     pub warning: Failure,
     /// The server's next transaction ID when the relay noticed the migration's latest step.
@@ -129,7 +129,7 @@ impl ColumnResolver {
         let lost_at = if old_indexes.is_empty() {
             Some(completed_at)
         } else {
-            // The values may have been lost on their way to the old columns.
+            // An old column may itself have replaced an earlier one without a copy.
             let loss_in = |old: i16| match self.history.dropped.get(&old) {
                 Some(drop) => Some(drop.next_xid),
                 None => self.history.completed_at(old),
