@@ -94,6 +94,8 @@ impl Outbox {
         let new = format!("column_{}", self.model.log.len());
         match self.random.random_range(0..5) {
             0 => {
+                // No relay can follow the rename of a column that it has never seen.
+                self.model.observe();
                 self.model.rename(&old, &new);
                 for row in &mut self.rows {
                     let value = row.values.remove(&old);
