@@ -33,6 +33,15 @@ pub(super) fn size_for(round_trip: Duration) -> usize {
     size_within(round_trip, system_max_bytes.unwrap_or(DEFAULT_SYSTEM_MAX_BYTES))
 }
 
+/// Returns the size that the buffer must have during the TCP handshake, which is the largest that [`size_for`] returns.
+///
+/// The handshake fixes the unit in which windows are announced, the *window scale*. Linux derives it from the system's maximum unless the
+/// buffer has a size, and rounds every window up to it. With a unit of 1 KiB, smaller transactions would never close the window, so the
+/// buffer would grow to that maximum while the relay does not read.
+pub(super) fn handshake_size() -> usize {
+    size_for(Duration::MAX)
+}
+
 fn size_within(round_trip: Duration, system_max_bytes: usize) -> usize {
     let micros = usize::try_from(round_trip.as_micros()).unwrap_or(usize::MAX);
     let for_full_speed = micros.saturating_mul(WINDOW_BYTES_PER_MICROSECOND);

@@ -34,17 +34,18 @@ pub(super) struct Socket {
     stream: socket2::Socket,
     /// Decides how long to sleep before each read, from how many bytes the previous reads have returned.
     pub(super) pacer: Pacer,
-    /// The size of the receive buffer in bytes, or `None` if the kernel chooses it.
+    /// The size of the receive buffer in bytes. It is `None` until the round trip is measured, and for a Unix socket.
     buffer_bytes: Option<usize>,
 }
 
 impl Socket {
     /// Connects to the host and port of `settings`.
     pub(super) fn connect(settings: &Settings, deadline: Instant) -> Result<Self, Failure> {
-        // The segment size must be set before the TCP handshake. An error is ignored, because `tune_receive_window`
-        // checks the effective size.
-        let stream =
-            dial(settings, deadline, |socket| drop(socket.set_tcp_mss(MAX_SEGMENT_BYTES)))?;
+        // Both sizes must be set before the TCP handshake. Errors are ignored, because the connection also works without them.
+        let stream = dial(settings, deadline, |socket| {
+            drop(socket.set_tcp_mss(MAX_SEGMENT_BYTES));
+            drop(socket.set_recv_buffer_size(receive_buffer::handshake_size()));
+        })?;
         Self::new(stream)
             .map_err(|error| Failure::transient("cannot set up the socket").cause(error))
     }
@@ -56,16 +57,18 @@ impl Socket {
 
     /// Limits the TCP [receive buffer](receive_buffer) to what this round-trip time needs.
     pub(super) fn tune_receive_window(&mut self, round_trip: Duration) {
-        let bytes = receive_buffer::size_for(round_trip);
-        // The small segment size must have taken effect: if only a few segments fit into the window, the server can stall while it
-        // waits for room for a whole segment.
-        if self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT_BYTES)
-            && self.stream.set_recv_buffer_size(bytes).is_ok()
-        {
-            self.buffer_bytes = Some(bytes);
-        }
-        debug!(?round_trip, buffer = self.buffer_bytes, "measured the replication connection");
-        if self.buffer_bytes.is_some() && round_trip <= MAX_NEARBY_ROUND_TRIP {
+        // A Unix socket has no segments and no window.
+        let Ok(segment_bytes) = self.stream.tcp_mss() else { return };
+        // A small window needs small segments: if only a few fit into it, the server can stall while it waits for room for a whole one.
+        let has_small_segments = segment_bytes <= MAX_SEGMENT_BYTES;
+        let bytes = if has_small_segments {
+            receive_buffer::size_for(round_trip)
+        } else {
+            receive_buffer::handshake_size()
+        };
+        self.buffer_bytes = Some(bytes);
+        debug!(?round_trip, buffer = bytes, "measured the replication connection");
+        if has_small_segments && round_trip <= MAX_NEARBY_ROUND_TRIP {
             // The pacer may now choose pauses that are long enough for the window to fill.
             self.pacer.enable_window_filling(round_trip);
         }

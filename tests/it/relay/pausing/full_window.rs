@@ -4,6 +4,7 @@
 //! its retransmission timer, whereas one that faces a closed window continues as soon as the relay reads.
 
 use std::fs;
+use std::process::Command;
 
 use serde_json::json;
 
@@ -33,6 +34,9 @@ async fn a_full_window_makes_the_server_wait_without_retransmitting(server: Serv
         "SELECT client_port FROM pg_stat_activity JOIN pg_replication_slots ON active_pid = pid
                     WHERE slot_name = current_database()";
     let relay_port = database.sql().value(port_sql).await.unwrap().parse().unwrap();
+    // A window is rounded up to this unit, so only transactions that are larger can close it.
+    assert!(window_unit_bytes(relay_port) <= 128);
+
     fixture.run("pgoutbox pause");
     for number in 1..=BACKLOG_EVENTS {
         database.insert("invoice", "a", number).await;
@@ -72,4 +76,14 @@ fn server_timer(server_port: u16, client_port: u16) -> Option<TcpTimer> {
         "04" if is_slow => Some(TcpTimer::WindowProbe),
         _ => None,
     }
+}
+
+/// Returns the unit in which the socket on the local `port` announces its receive window.
+fn window_unit_bytes(port: u16) -> u32 {
+    let output = Command::new("ss").args(["-tinH", &format!("sport = :{port}")]).output().unwrap();
+    let details = String::from_utf8(output.stdout).unwrap();
+    // The field is `wscale:SEND,RECEIVE`, with the exponents of both units.
+    let scales = details.split_whitespace().find_map(|it| it.strip_prefix("wscale:")).unwrap();
+    let (_, receive_scale) = scales.split_once(',').unwrap();
+    1 << receive_scale.parse::<u32>().unwrap()
 }
