@@ -261,13 +261,15 @@ impl ColumnHistory {
         self.replaced_at.keys().filter_map(|number| self.completed_at(*number)).max()
     }
 
-    /// Returns the columns that the column `number` may have replaced: those that it has displaced, and those of the events that were
-    /// dropped when it came into use.
+    /// Returns the columns that the column `number` may have replaced. These are the ones that it has displaced, and the dropped columns
+    /// of the events that either went when it came into use, or had displaced the same column before.
     fn replaced_by(&self, number: i16) -> impl Iterator<Item = i16> {
         let replaced_at = self.replaced_at.get(&number);
+        let displaced = self.displaced_by(number);
         self.event_columns.keys().copied().filter(move |old| {
-            self.displaced_by(number).contains(old)
-                || self.dropped.get(old).is_some_and(|drop| Some(&drop.next_xid) == replaced_at)
+            let Some(drop) = self.dropped.get(old) else { return displaced.contains(old) };
+            let came_in_between = self.displaced_by(*old).iter().any(|it| displaced.contains(it));
+            displaced.contains(old) || Some(&drop.next_xid) == replaced_at || came_in_between
         })
     }
 
