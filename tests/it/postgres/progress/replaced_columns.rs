@@ -72,11 +72,18 @@ async fn an_upgrade_holds_lost_keys_that_the_earlier_release_has_not_reached(
     fixture.wait_for_sql("NOT EXISTS (SELECT FROM outbox WHERE processed_at IS NULL)").await;
     assert!(relay.terminate().await.success());
 
-    // `init` records the migration, but reads no row.
     fixture.insert_event(2).await;
     fixture.run_sql(REPLACE_KEY).await;
-    fixture.admin_command(&["init"]);
+    let mut relay = Relay::start(&fixture.settings);
     fixture.wait_for_stored_state("registry::text ~ 'replaced_at'").await;
+    assert!(relay.terminate().await.success());
+
+    // The earlier release has recorded the migration, but has neither read the row nor completed a round since.
+    let rewind = r#"UPDATE pgoutbox.relay SET epoch = txid_current(),
+                        polled = jsonb_set(polled::jsonb, '{progress,snapshot}', '"3:3:"')::text,
+                        resend = resend #- ARRAY['tables', 'outbox'::regclass::oid::text, 'pin']
+                    WHERE slot LIKE '%/state'"#;
+    fixture.run_sql(rewind).await;
     fixture.run_sql(FORGET_CAUGHT_UP_XID).await;
     expect_wait_until_keys_are_filled_in(&fixture, Relay::start(&fixture.settings), &[2]).await
 }
