@@ -92,7 +92,7 @@ impl ColumnResolver {
                 && !earlier.replaced_at.contains_key(&column.number)
             {
                 let may_be_blank = !self.current.always_written.contains(&column.number);
-                let holding = self.replacement(&column).filter(|_| may_be_blank);
+                let holding = if may_be_blank { self.replacement(&column) } else { None };
                 let warning = advice::replaced_column(&self.config, &column.name, holding.as_ref());
                 notes.push(MigrationNote { warning, noticed_xid, can_hold: holding.is_some() });
             }
@@ -120,7 +120,10 @@ impl ColumnResolver {
 
     /// Returns `None` unless `column` is vital and replaces another.
     fn replacement<'a>(&'a self, column: &'a EventColumn) -> Option<Replacement<'a>> {
-        let completed_at = self.history.completed_at(column.number).filter(|_| column.is_vital)?;
+        if !column.is_vital {
+            return None;
+        }
+        let completed_at = self.history.completed_at(column.number)?;
         let row = self.current_row();
         let displaced = self.history.displaced_by(column.number);
         let old_indexes: Option<Vec<usize>> =
