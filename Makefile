@@ -155,7 +155,7 @@ writable-prefix:
 	@PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' dev/install --check
 
 # Built anew if any source is newer: an older build is never installed.
-target/release/pgoutbox: $(shell find Cargo.* src migrations -type f)
+target/release/pgoutbox: $(shell find Cargo.* build.rs librdkafka-patch src migrations -type f)
 	cargo build --release --locked
 
 services-down: ## Stop the servers left by an interrupted run

@@ -9,6 +9,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use bytes::Bytes;
 use pgoutbox::internals::fuzz;
@@ -124,3 +125,22 @@ macro_rules! targets {
 }
 
 targets!(pgoutput replication login connection_string libpq_files configuration template debezium avro amazon_response);
+
+/// Compiles and runs a test of the patch to librdkafka, which is written in C, and returns what it has printed.
+fn run_test_of_patch(name: &str) -> String {
+    let mut make = Command::new("make");
+    make.args(["-f", "patch/Makefile", name]).current_dir(env!("OUT_DIR"));
+    let output = make.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn librdkafka_patch_splits_damaged_responses_safely() {
+    assert!(run_test_of_patch("fuzz_responses").contains("rounds passed"));
+}
+
+#[test]
+fn librdkafka_patch_merges_requests_of_each_version() {
+    assert!(run_test_of_patch("test_versions").contains("all versions passed"));
+}
