@@ -82,6 +82,8 @@ pub struct KafkaConfig {
     pub min_producers: usize,
     /// The upper limit of the producer pool.
     pub max_producers: usize,
+    /// Whether a producer sends the batches of several partitions in one request. If not, librdkafka runs as if it were not patched.
+    pub merge_requests: bool,
     /// How long the brokers remember an idle idempotent producer (`producer.id.expiration.ms`), as the user states it. If a broker reports
     /// a shorter time, the sink uses the broker's.
     pub producer_expiry: Option<Duration>,
@@ -304,6 +306,7 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "create_topics",
         "min_producers",
         "max_producers",
+        "merge_requests",
         "producer_expiry",
     ])?;
     // If `brokers` is missing or invalid, `config validate` continues with the dummy value "unset:9092".
@@ -329,6 +332,9 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         }
         Ok(count)
     })?;
+    let merge_requests = fields.read_or("merge_requests", "true", |value| {
+        value.choice(&[("true", true), ("false", false)])
+    })?;
     let producer_expiry = fields
         .read("producer_expiry", |value| value.duration_at_least(Duration::from_millis(1)))?;
     Ok(KafkaConfig {
@@ -339,6 +345,7 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         create_topics,
         min_producers,
         max_producers,
+        merge_requests,
         producer_expiry,
     })
 }

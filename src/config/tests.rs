@@ -757,6 +757,15 @@ fn max_delay_is_divided_among_reader_pause_sink_delay_and_client_linger() {
 }
 
 #[test]
+fn kafka_requests_are_merged_unless_that_is_turned_off() {
+    for (key, expected) in [("", true), (", merge_requests: false", false)] {
+        let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092{key}}}}}\n");
+        let (_, sink) = parse(&config_text(SLOT_LINE, &sinks)).unwrap().sinks.remove(0);
+        assert!(matches!(sink, SinkConfig::Kafka(it) if it.merge_requests == expected), "{key}");
+    }
+}
+
+#[test]
 fn min_producers_is_between_one_and_max_producers() {
     let read = |keys: &str| {
         let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092, {keys}}}}}\n");

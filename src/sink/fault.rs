@@ -60,6 +60,7 @@ mod tests {
                 create_topics: None,
                 min_producers: 1,
                 max_producers: 8,
+                merge_requests: true,
                 producer_expiry: None,
             })
         });

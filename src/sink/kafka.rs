@@ -39,6 +39,7 @@
 //! | `inspector` | Running lookups on another thread, because they can be slow |
 //! | `log` | Reading records back from topics, for `pgoutbox verify` and `pgoutbox trace` |
 //! | `login`, `token` | Renewing rotating credentials, and obtaining OAUTHBEARER tokens |
+//! | `merging` | The switch for our patch to librdkafka, which merges Produce requests |
 //! | `monitor`, `monitor_shell` | Deciding which topics accept events, and running that state machine in the driver |
 //! | `partition` | Mapping keys to partitions, and partitions to lanes |
 //! | `pipelining` | Holding events back where a broker that has forgotten the producer could reorder its batches |
@@ -72,6 +73,7 @@ mod held;
 mod identity;
 mod inspector;
 pub mod log;
+mod merging;
 mod monitor;
 mod monitor_shell;
 mod partition;

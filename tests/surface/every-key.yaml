@@ -38,6 +38,7 @@ sinks:
       token_command: echo token
       min_producers: 2
       max_producers: 4
+      merge_requests: false
       producer_expiry: 1d
       create_topics: {partitions: 1, replication_factor: 1, config: {}}
 routes:

@@ -28,7 +28,7 @@ use super::login::LatestLogin;
 use super::pipelining::{PartitionPipelines, ReportVerdict, UNKNOWN_OFFSET};
 use super::shared::Shared;
 use super::throttle::throttle_times;
-use super::{error, failures, partition, size};
+use super::{error, failures, merging, partition, size};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
@@ -85,8 +85,12 @@ pub(super) fn create(
         deliveries: Arc::clone(deliveries),
         login: shared.login.as_ref().map(|login| Mutex::new(login.subscribe())),
     };
-    let producer = Producer::from_config_and_context(&properties, callbacks);
-    producer.map_err(|error| error::client_creation_failed(&error))
+    let producer = Producer::from_config_and_context(&properties, callbacks)
+        .map_err(|error| error::client_creation_failed(&error))?;
+    if shared.merges_requests {
+        merging::enable(producer.client());
+    }
+    Ok(producer)
 }
 
 /// Gives the producer the latest token or password for its future logins, if that has changed since the last call.

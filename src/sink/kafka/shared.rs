@@ -53,6 +53,8 @@ pub(super) struct Shared {
     pub(super) max_event_size: usize,
     /// Whether batches are compressed.
     pub(super) is_compressed: bool,
+    /// Whether the producers [merge their requests](super::merging).
+    pub(super) merges_requests: bool,
     /// Carries the sink's reports and its connection state to the relay.
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,

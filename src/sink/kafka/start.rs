@@ -105,6 +105,7 @@ impl KafkaSink {
             create_topics: options.config.create_topics.clone(),
             max_event_size: options.max_event_size,
             is_compressed: properties::is_compressed(&client_properties),
+            merges_requests: options.config.merge_requests,
             client_properties,
             mailbox: options.mailbox,
             metrics: options.metrics,

@@ -33,6 +33,7 @@ sinks:
       properties: {linger.ms: 5}
       min_producers: 2
       max_producers: 4
+      merge_requests: false
       producer_expiry: 1d
       create_topics: {partitions: 6, config: {retention.ms: 86400000}}
   console:

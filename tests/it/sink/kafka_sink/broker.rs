@@ -111,6 +111,7 @@ impl Broker {
             create_topics: None,
             min_producers: 1,
             max_producers: 8,
+            merge_requests: true,
             producer_expiry: None,
         }
     }
@@ -125,6 +126,7 @@ impl Broker {
             create_topics: None,
             min_producers: 1,
             max_producers: 8,
+            merge_requests: true,
             producer_expiry: None,
         }
     }
