@@ -49,8 +49,7 @@ use futures_util::future::BoxFuture;
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
 pub use broker_wait::BrokerWait;
-// `MAX_IN_FLIGHT` is the most requests that an idempotent Kafka producer has in flight on one connection.
-pub use kafka::{ClusterIdentity, MAX_IN_FLIGHT};
+pub use kafka::ClusterIdentity;
 pub use mailbox::Mailbox;
 
 /// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure counts as transient
@@ -232,12 +231,6 @@ pub trait SinkClient: Debug + Send + Sync {
     /// Whether the receiver may discard an event that it has already received.
     fn deduplicates(&self) -> bool {
         false
-    }
-
-    /// Returns the size of the Kafka sink's producer pool. Each producer has its own connection to each broker, and adaptive
-    /// batching tries to keep them all busy. The size changes only with a [`Report::Reset`].
-    fn connections(&self) -> usize {
-        1
     }
 
     /// Tells the sink, at the start of each session, how often `pgoutbox recover` has had each table's rows sent again. A sink

@@ -487,15 +487,12 @@ impl<'a> Core<'a> {
 
     /// Classifies the current load, by which the dispatcher decides how long events may wait to form larger batches.
     fn current_load(&self) -> Load {
-        if !self.is_running() || self.parker.is_half_full(&self.cx) {
-            // Waiting would stall the shutdown, or the source, because the window is filling up.
-            Load::Urgent
-        } else if self.intake.has_backlog(self.cx.now.instant) {
-            // The events are already late, so throughput matters more than latency.
+        // Waiting would stall the shutdown, or the source if the window is filling up.
+        let may_wait = self.is_running() && !self.parker.is_half_full(&self.cx);
+        if may_wait && self.intake.has_backlog(self.cx.now.instant) {
             Load::Backlog
         } else {
-            // The relay is keeping up, so latency matters.
-            Load::Live
+            Load::Urgent
         }
     }
 

@@ -130,7 +130,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
 
 /// The most requests that an idempotent producer has in flight on a connection.
-pub const MAX_IN_FLIGHT: usize = 5;
+const MAX_IN_FLIGHT: usize = 5;
 
 /// How long the status lists a topic after its partition count has changed.
 const PARTITION_CHANGE_REPORT_TIME: Duration = Duration::from_secs(600);
@@ -411,11 +411,6 @@ impl SinkClient for KafkaSink {
             topic.lock().on_retry_request(now);
         }
         self.driver.unpark();
-    }
-
-    /// Returns the number of producers in the pool, each of which has its own connection to each broker.
-    fn connections(&self) -> usize {
-        self.active.lock().pool.size()
     }
 
     /// Describes the quota that the brokers are enforcing, if any. Azure Event Hubs has other quotas than Kafka, and so gets

@@ -24,7 +24,7 @@ fn deliver_one_and_read_next(broker: Broker, pause_ms: u64) -> Vec<Action> {
 }
 
 #[test]
-fn a_live_event_is_sent_immediately_at_a_low_request_rate() {
+fn a_live_event_is_sent_immediately() {
     replay(&[], &[deliver_one_and_read_next(Kafka, 0), vec![ExpectInFlight(Kafka, 1)]].concat());
 }
 

@@ -7,7 +7,7 @@
 //! The submodules are the dispatcher and its parts:
 //!
 //! - `outgoing` has the [`SinkDispatcher`] itself.
-//! - `batching` briefly delays the events of a Kafka partition, so that they share one request.
+//! - `batching` briefly delays the events of a backlog, so that they reach Kafka in large batches.
 //! - `blocked` lists the destinations that the sink has reported as accepting no events.
 //! - `breakers` has the circuit breakers, which open when deliveries keep failing.
 //! - `slots` shares the concurrent requests of an HTTP, NATS, SQS or SNS sink among its destinations.

@@ -132,16 +132,12 @@ impl<E> DeliveryQueue<E> {
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
-    /// Groups the ready deliveries by lane, keeping each lane's order. The lanes for which `is_delayed` is true go last. Those are the
-    /// Kafka partitions whose events are being held back briefly, to form a larger batch.
-    pub fn group_ready_by_lane(&mut self, is_delayed: impl Fn(Lane) -> bool) {
+    /// Groups the ready deliveries by lane, keeping each lane's order.
+    pub fn group_ready_by_lane(&mut self) {
         let mut ready = std::mem::take(&mut self.ready);
-        let sort_key = |id: u64| {
-            let lane = self.get(DeliveryId(id))?.lane;
-            Some((is_delayed(lane), lane))
-        };
-        let mut keyed = Vec::from_iter(ready.drain(..).map(|id| (sort_key(id), id)));
-        // The sort is stable, and `false` sorts before `true`.
+        let lane_of = |id: u64| self.get(DeliveryId(id)).map(|delivery| delivery.lane);
+        let mut keyed = Vec::from_iter(ready.drain(..).map(|id| (lane_of(id), id)));
+        // The sort is stable.
         keyed.sort_by_key(|(key, _)| *key);
         ready.extend(keyed.iter().map(|(_, id)| id));
         self.ready = ready;

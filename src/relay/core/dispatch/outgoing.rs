@@ -143,7 +143,7 @@ impl SinkDispatcher {
         }
     }
 
-    /// Enables adaptive batching, which delays events by up to `max_delay` to form larger requests, unless the sink has a rate limit.
+    /// Enables adaptive batching, which delays a backlog by up to `max_delay` to form larger batches, unless the sink has a rate limit.
     ///
     /// The rate limiter already releases events in bursts. Combining the two would also starve some lanes: batching sorts the events by
     /// lane, so the first lanes would use up each burst.
@@ -164,9 +164,9 @@ impl SinkDispatcher {
         if unsettled.was_rejected() {
             self.metrics.retries.inc();
         }
-        let id = self.order.push(unsettled, lane, is_open, now);
+        self.order.push(unsettled, lane, is_open, now);
         if let Some(batching) = &mut self.batching {
-            batching.push(lane, id, now);
+            batching.on_queued();
         }
     }
 
@@ -431,11 +431,7 @@ impl SinkDispatcher {
         // sink can find out which event the broker rejects. There is nothing to batch then, and `Urgent` turns off the delays.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
         let batching_allows_sending = match &mut self.batching {
-            Some(batching) => {
-                // A request has finished once its delivery has left `order`. `release` then decides whether to send more now.
-                batching.forget_finished_requests(|id| self.order.get(id).is_some(), now);
-                batching.release(load, now)
-            }
+            Some(batching) => batching.release(load, now),
             None => true,
         };
         if !batching_allows_sending || !self.accepts_events() {
@@ -443,15 +439,13 @@ impl SinkDispatcher {
         }
 
         self.fill_slots(now);
-        // librdkafka starts a request as soon as it has an event, so a partition's events must reach it back to back to
-        // share that request. Delayed lanes are sorted last, so the loop below can stop at the first of them.
-        if let Some(batching) = &self.batching {
-            self.order.group_ready_by_lane(|lane| batching.is_delayed(lane));
+        // librdkafka closes a partition's batch after a short linger, so the partition's events must reach it back to back.
+        if self.batching.is_some() {
+            self.order.group_ready_by_lane();
         }
 
         let mut has_sent = false;
-        while let Some((id, lane, _)) = self.order.peek_ready()
-            && !self.batching.as_ref().is_some_and(|batching| batching.is_delayed(lane))
+        while let Some((id, _, _)) = self.order.peek_ready()
             && self.enqueue(id, now)
         {
             has_sent = true;

@@ -67,11 +67,9 @@ fn grouping_by_lane_keeps_the_order_within_each() {
     let mut order = DeliveryQueue::new(LaneLimit::Unlimited);
     let now = Instant::now();
     for id in 0..60 {
-        order.push(id, if id % 2 == 0 { OTHER_LANE } else { LANE }, OPEN, now);
+        order.push(id, Lane(id % 2), OPEN, now);
     }
-    // Grouping puts a lane last if its events are being delayed to form a larger batch. That is `LANE`, which has the odd events.
-    let is_delayed = |lane: Lane| lane == LANE;
-    order.group_ready_by_lane(is_delayed);
+    order.group_ready_by_lane();
     let grouped: Vec<u64> = (0..60).step_by(2).chain((1..60).step_by(2)).collect();
     assert_eq!(send_ready(&mut order), grouped);
 }

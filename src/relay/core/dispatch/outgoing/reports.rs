@@ -413,10 +413,6 @@ impl SinkDispatcher {
         }
         let requeued = self.order.reset(pace, now.instant);
         self.is_sink_full = false;
-        if let Some(batching) = &mut self.batching {
-            // The Kafka sink also resets when it resizes its pool of producers, each of which has one connection per broker.
-            batching.set_producer_count(self.sink.connections());
-        }
 
         self.metrics.retries.inc_by(requeued);
         if requeued > 0 {
