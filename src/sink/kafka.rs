@@ -363,7 +363,7 @@ impl SinkClient for KafkaSink {
             Ok(()) => {
                 topic.lock().on_sent(partition as usize, size);
                 // The driver needs waking if nothing was in flight before. The pool reads the clock only in that case.
-                let must_wake_driver = pool.on_sent(lane, Instant::now);
+                let must_wake_driver = pool.on_sent(lane, size, Instant::now);
                 if must_wake_driver {
                     self.driver.unpark();
                 }

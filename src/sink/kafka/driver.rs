@@ -280,6 +280,7 @@ impl Driver {
         self.shared.metrics.set_producers(producers.size());
         let mut active = self.active.lock();
         active.pool.on_created(producers.size(), Instant::now());
+        active.pool.set_merged_request_bytes(producers.merged_request_bytes());
         active.producers = Some(Arc::new(producers));
         self.shared.mailbox.put_all_numbered(self.reports.drain(..), |report_number| {
             if self.monitor.health().accepts_events() {

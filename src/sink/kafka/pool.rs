@@ -1,6 +1,7 @@
 //! Decides when a Kafka sink's producers accept events, and when they are replaced or resized.
 //!
-//! A pool has several producers because each allows only five requests in flight per broker, and each request carries one partition.
+//! A pool can have several producers, because each allows only five requests in flight per broker. One is normally enough, as a merged
+//! request carries many partitions. With `merge_requests: false`, each request carries only one.
 //! The pool's *size* is its number of producers. `scaling` chooses that size, and `assignment` chooses each partition's producer.
 //!
 //! The diagram shows the phases of the pool, and the [`Action`]s that lead from one to the next.
@@ -54,7 +55,8 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_SILENCE: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// How long a drain may take while acknowledgements keep arriving. It is abandoned sooner if the brokers are silent.
-/// A drain needs one request per partition with events in flight. With five at a time and 500 ms per write, 128 partitions take 13 s.
+/// Without merged requests, a drain needs one request per partition with events in flight. With five at a time and 500 ms per write,
+/// 128 partitions take 13 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request from the relay to the driver.
@@ -163,6 +165,11 @@ impl Pool {
         self
     }
 
+    /// Records the capacity of the current producers' merged requests. `None`, which a new pool assumes, means that they merge none.
+    pub(super) fn set_merged_request_bytes(&mut self, bytes: Option<usize>) {
+        self.scaling.set_merged_request_bytes(bytes);
+    }
+
     pub(super) fn size(&self) -> usize {
         self.assignment.size()
     }
@@ -196,15 +203,20 @@ impl Pool {
         (reports_taken >= opening_report).then(|| self.assignment.producer_for(lane, leader))
     }
 
-    /// Records that an event is in flight, and returns whether the driver was idle and must be woken. `now` is called only in
-    /// that case, to avoid reading the clock for every event.
-    pub(super) fn on_sent(&mut self, lane: Lane, now: impl FnOnce() -> Instant) -> bool {
+    /// Records that an event of `bytes` is in flight, and returns whether the driver was idle and must be woken. `now` is called
+    /// only in that case, to avoid reading the clock for every event.
+    pub(super) fn on_sent(
+        &mut self,
+        lane: Lane,
+        bytes: usize,
+        now: impl FnOnce() -> Instant,
+    ) -> bool {
         let was_idle = self.assignment.in_flight() == 0;
         if was_idle {
             self.progress_at = now();
         }
         self.is_withdrawn = false;
-        self.assignment.on_sent(lane);
+        self.assignment.on_sent(lane, bytes);
         was_idle
     }
 

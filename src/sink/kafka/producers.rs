@@ -38,6 +38,9 @@ const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the delivery reports of purged events.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The most bytes that a merged request can carry, whatever the properties. It mirrors `merge_max_bytes` in librdkafka-patch.
+const MAX_MERGED_REQUEST_BYTES: usize = 1_000_000;
+
 pub(super) struct Producers {
     /// The state that the whole sink shares, such as its client properties and its known topics.
     shared: Arc<Shared>,
@@ -135,6 +138,13 @@ impl Producers {
                 .all(|spawned| spawned.is_ok_and(|thread| thread.join().unwrap_or(false)))
         });
         has_connected.then_some(producers)
+    }
+
+    /// Returns how many bytes one merged request of these producers can carry, or `None` if they do not merge requests.
+    pub(super) fn merged_request_bytes(&self) -> Option<usize> {
+        let is_merging = cfg!(patched_librdkafka) && self.shared.merges_requests;
+        let client_limit = self.limits.max_message_bytes.min(self.batch_size as usize);
+        is_merging.then_some(client_limit.min(MAX_MERGED_REQUEST_BYTES))
     }
 
     /// Whether the producers were created before the cluster turned out to be Redpanda, which needs a longer request timeout.

@@ -144,8 +144,9 @@ impl KafkaSink {
 
         let (exit_sender, driver_exit) = oneshot::channel();
         // `Pool` only decides how the producers are used and resized. `ActivePool` pairs it with the actual producers.
-        let pool =
+        let mut pool =
             Pool::new(options.config.max_producers, Instant::now()).with_min_size(producers.size());
+        pool.set_merged_request_bytes(producers.merged_request_bytes());
         let active =
             Arc::new(Mutex::new(ActivePool { pool, producers: Some(Arc::new(producers)) }));
         let driver = Driver::new(Arc::clone(&shared), Arc::clone(&active));

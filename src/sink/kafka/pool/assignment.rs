@@ -34,15 +34,30 @@ struct AssignedPartition {
     producer: usize,
     leader: i32,
     events_in_flight: usize,
+    /// An estimate of the size of those events, before compression.
+    bytes_in_flight: usize,
 }
 
-/// The load on one producer's connection to one broker, as numbers of partitions.
+/// The load on one producer's connection to one broker.
 #[derive(Debug, Default)]
 struct ConnectionLoad {
     /// The number of partitions that use this connection.
     assigned: usize,
-    /// The number of partitions with events in flight. Each needs at least one request.
+    /// The number of partitions with events in flight.
     busy: usize,
+    /// The sum of those partitions' `bytes_in_flight`.
+    bytes_in_flight: usize,
+}
+
+impl ConnectionLoad {
+    /// Estimates how many requests the events in flight need. A partition counts for at most one, because its requests cannot be spread
+    /// over more producers.
+    fn needed_requests(&self, merged_request_bytes: Option<usize>) -> usize {
+        match merged_request_bytes {
+            Some(limit) => self.bytes_in_flight.div_ceil(limit).min(self.busy),
+            None => self.busy,
+        }
+    }
 }
 
 impl Assignment {
@@ -66,9 +81,11 @@ impl Assignment {
         self.events_in_flight
     }
 
-    /// Returns the number of partitions with events in flight on the busiest connection.
-    pub(super) fn max_busy_partitions(&self) -> usize {
-        self.connections.values().map(|it| it.busy).max().unwrap_or_default()
+    /// Returns how many requests the events in flight need on the busiest connection. `merged_request_bytes` is the capacity of a merged
+    /// request, or `None` if each partition needs its own request.
+    pub(super) fn max_needed_requests(&self, merged_request_bytes: Option<usize>) -> usize {
+        let needed = self.connections.values().map(|it| it.needed_requests(merged_request_bytes));
+        needed.max().unwrap_or_default()
     }
 
     /// Returns the partition's producer, and assigns one at the first call. If the leader has changed, the partition keeps its
@@ -80,12 +97,14 @@ impl Assignment {
             let old_connection =
                 self.connections.entry((known.leader, known.producer)).or_default();
             old_connection.assigned -= 1;
+            old_connection.bytes_in_flight -= known.bytes_in_flight;
             if is_busy {
                 old_connection.busy -= 1;
             }
 
             let new_connection = self.connections.entry((leader, known.producer)).or_default();
             new_connection.assigned += 1;
+            new_connection.bytes_in_flight += known.bytes_in_flight;
             if is_busy {
                 new_connection.busy += 1;
             }
@@ -119,15 +138,21 @@ impl Assignment {
             topic_producers.push(producer);
         }
         self.connections.entry((leader, producer)).or_default().assigned += 1;
-        self.partitions.insert(lane, AssignedPartition { producer, leader, events_in_flight: 0 });
+        let assigned =
+            AssignedPartition { producer, leader, events_in_flight: 0, bytes_in_flight: 0 };
+        self.partitions.insert(lane, assigned);
         producer
     }
 
-    pub(super) fn on_sent(&mut self, lane: Lane) {
+    pub(super) fn on_sent(&mut self, lane: Lane, bytes: usize) {
         let Some(partition) = self.partitions.get_mut(&lane) else { return };
+        let connection =
+            self.connections.entry((partition.leader, partition.producer)).or_default();
         if partition.events_in_flight == 0 {
-            self.connections.entry((partition.leader, partition.producer)).or_default().busy += 1;
+            connection.busy += 1;
         }
+        connection.bytes_in_flight += bytes;
+        partition.bytes_in_flight += bytes;
         partition.events_in_flight += 1;
         self.events_in_flight += 1;
     }
@@ -138,10 +163,16 @@ impl Assignment {
             return;
         }
 
+        // The event's own size is not kept, so the partition's mean stands in for it. The last event takes all remaining bytes.
+        let bytes = partition.bytes_in_flight / partition.events_in_flight;
+        let connection =
+            self.connections.entry((partition.leader, partition.producer)).or_default();
+        connection.bytes_in_flight -= bytes;
+        partition.bytes_in_flight -= bytes;
         partition.events_in_flight -= 1;
         self.events_in_flight -= 1;
         if partition.events_in_flight == 0 {
-            self.connections.entry((partition.leader, partition.producer)).or_default().busy -= 1;
+            connection.busy -= 1;
         }
     }
 }

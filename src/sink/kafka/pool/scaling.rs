@@ -1,7 +1,8 @@
 //! Chooses the number of producers in a Kafka sink's pool, which is its *size*.
 //!
-//! A partition is *busy* while it has events in flight. Each busy partition needs a request of its own, and a producer allows only
-//! `MAX_IN_FLIGHT` requests per broker connection. Further requests queue in librdkafka, and more producers shorten that queue.
+//! A producer allows only `MAX_IN_FLIGHT` requests per broker connection. Further requests queue in librdkafka, and more producers shorten
+//! that queue. With merged requests, the *needed* requests follow from the bytes in flight, so only a large backlog queues. Without them,
+//! each partition with events in flight needs a request of its own.
 //!
 //! The size doubles while requests queue, returns to its old value if that did not help, and halves when the pool is idle. The load is
 //! measured in consecutive *periods*, and a decision is made at the end of each. The pool supplies the samples and the time, and carries
@@ -29,8 +30,8 @@ use crate::sink::kafka::MAX_IN_FLIGHT;
 pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum length of a period. A period also lasts at least twice the latency that the previous one measured.
 const MIN_PERIOD: Duration = Duration::from_millis(700);
-/// A period is *saturated* if, for at least this fraction of it, some connection has more busy partitions than the
-/// `MAX_IN_FLIGHT` requests that it allows. Each partition needs its own request, so requests then queue in the client.
+/// A period is *saturated* if, for at least this fraction of it, some connection needs more than the `MAX_IN_FLIGHT` requests that it
+/// allows. Requests then queue in the client.
 const MIN_SATURATED_FRACTION: f64 = 0.75;
 /// One producer is enough below this latency. More would save little time, and cost the broker more requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
@@ -39,15 +40,14 @@ const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
 pub(super) const MAX_TOPICS_TO_GROW: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
-/// The pool is idle if its busiest connection averages fewer partitions with events in flight than this. Half as many producers
-/// could serve that load.
-const IDLE_BELOW_BUSY_PARTITIONS: f64 = 2.0;
+/// The pool is idle if its busiest connection needs fewer requests than this on average. Half as many producers could serve that load.
+const IDLE_BELOW_NEEDED_REQUESTS: f64 = 2.0;
 /// How long the pool must be idle before it is halved.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to back off before the next resize, after one that failed or did not help.
 const RESIZE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
-/// Growth is normally judged by the latency and the rate of events. From this latency on, it is judged by the rate of completed requests
+/// Growth is normally judged by the latency and the rate of events. From this latency on, it is judged by the rate of completed batches
 /// instead, because the normal measures would mislead. Before the resize, the queue is still building up, so the latency is understated.
 /// After the resize, the backlog that arose while sending was stopped inflates both the latency and the rate of events.
 const HIGH_LATENCY: Duration = Duration::from_secs(1);
@@ -70,13 +70,13 @@ struct Measurement {
     seconds: f64,
     /// For how long requests queued in the client.
     saturated_seconds: f64,
-    /// The number of busy partitions on the busiest connection, integrated over time.
-    busy_partition_seconds: f64,
+    /// The number of requests that the busiest connection needs, integrated over time.
+    needed_request_seconds: f64,
     /// The number of events in flight, integrated over time.
     in_flight_event_seconds: f64,
     acknowledged_events: f64,
-    /// An estimate of how many requests carried the acknowledged events.
-    requests: f64,
+    /// An estimate of how many batches carried the acknowledged events.
+    batches: f64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -95,14 +95,16 @@ enum ScalingState {
 pub(super) struct Scaling {
     min_size: usize,
     max_size: usize,
+    /// The capacity of a merged request, or `None` if each partition needs its own request.
+    merged_request_bytes: Option<usize>,
     state: ScalingState,
     current_period: Measurement,
     /// The last completed period of the current producers.
     previous_period: Option<Measurement>,
     /// The mean time from send to acknowledgement in the previous period, capped at `MAX_LATENCY`.
     latency: Duration,
-    /// The number of busy partitions on the busiest connection, and the number of events in flight, at the last sample. Both are assumed
-    /// to stay constant from `sampled_at` until the next sample.
+    /// The number of requests that the busiest connection needs, and the number of events in flight, at the last sample. Both are
+    /// assumed to stay constant from `sampled_at` until the next sample.
     sample: (usize, usize),
     /// When the last sample was taken. While new producers warm up, it is the future time at which measuring resumes.
     sampled_at: Instant,
@@ -130,14 +132,14 @@ impl Measurement {
         self.latency() >= HIGH_LATENCY.as_secs_f64()
     }
 
-    fn request_rate(self) -> f64 {
-        self.requests / self.seconds
+    fn batch_rate(self) -> f64 {
+        self.batches / self.seconds
     }
 
-    /// Returns the measurement with the lower latency or, if both latencies are high, with the higher rate of requests.
+    /// Returns the measurement with the lower latency or, if both latencies are high, with the higher rate of batches.
     fn best(self, other: Self) -> Self {
         let is_best = if self.has_high_latency() && other.has_high_latency() {
-            self.request_rate() > other.request_rate()
+            self.batch_rate() > other.batch_rate()
         } else {
             self.latency() < other.latency()
         };
@@ -146,10 +148,10 @@ impl Measurement {
 
     /// Whether this period has improved enough on `other` to justify the pool's growth.
     fn is_better_than(self, other: Self) -> bool {
-        // At a high latency, compare the rates of requests, but only if requests still queue. Otherwise the producers have spare capacity,
+        // At a high latency, compare the rates of batches, but only if requests still queue. Otherwise the producers have spare capacity,
         // so their rate shows how much there was to send, and not how much they could send.
         if other.has_high_latency() && self.is_saturated() {
-            return self.request_rate() > other.request_rate() * MIN_GAIN;
+            return self.batch_rate() > other.batch_rate() * MIN_GAIN;
         }
 
         let event_rate = |period: Self| period.acknowledged_events / period.seconds;
@@ -164,6 +166,7 @@ impl Scaling {
         Self {
             min_size: 1,
             max_size,
+            merged_request_bytes: None,
             state: ScalingState::Steady,
             current_period: Measurement::default(),
             previous_period: None,
@@ -185,11 +188,16 @@ impl Scaling {
         self.min_size = min_size;
     }
 
+    pub(super) fn set_merged_request_bytes(&mut self, bytes: Option<usize>) {
+        self.merged_request_bytes = bytes;
+    }
+
     /// Adds the time since the last sample to the current period, and takes a new sample. `acknowledged` has the lane of each
     /// event that was acknowledged meanwhile. `assignment` knows each partition's producer and its events in flight.
     pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: &[Lane], now: Instant) {
-        let (busy_partitions, in_flight) = self.sample;
-        self.sample = (assignment.max_busy_partitions(), assignment.in_flight());
+        let (needed_requests, in_flight) = self.sample;
+        self.sample =
+            (assignment.max_needed_requests(self.merged_request_bytes), assignment.in_flight());
         // Nothing is measured while new producers warm up.
         let Some(elapsed) = now.checked_duration_since(self.sampled_at) else { return };
 
@@ -197,14 +205,14 @@ impl Scaling {
         let seconds = elapsed.as_secs_f64();
         self.sampled_at = now;
         period.seconds += seconds;
-        if busy_partitions > MAX_IN_FLIGHT {
+        if needed_requests > MAX_IN_FLIGHT {
             period.saturated_seconds += seconds;
         }
-        period.busy_partition_seconds += seconds * busy_partitions as f64;
+        period.needed_request_seconds += seconds * needed_requests as f64;
         period.in_flight_event_seconds += seconds * in_flight as f64;
         period.acknowledged_events += acknowledged.len() as f64;
-        // A request carries the events of one partition, which are reported together, so each run of equal lanes is one request.
-        period.requests += acknowledged.chunk_by(|left, right| left == right).count() as f64;
+        // A batch has the events of one partition, which are reported together, so each run of equal lanes is one batch.
+        period.batches += acknowledged.chunk_by(|left, right| left == right).count() as f64;
     }
 
     /// Returns the size that a pool of `size` producers should change to now, or `None` if it should keep its size.
@@ -303,7 +311,7 @@ impl Scaling {
         if !period.is_saturated() || is_one_producer_enough {
             self.unsaturated_at = now;
         }
-        if period.busy_partition_seconds >= period.seconds * IDLE_BELOW_BUSY_PARTITIONS {
+        if period.needed_request_seconds >= period.seconds * IDLE_BELOW_NEEDED_REQUESTS {
             self.busy_at = now;
         }
         Some(period)

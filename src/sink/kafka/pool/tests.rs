@@ -41,6 +41,9 @@ const HEALTHY: Observation = Observation {
 /// The broker ID that leads every partition, unless a test needs several leaders.
 const LEADER: i32 = 1;
 
+const SMALL_EVENT_BYTES: usize = 500;
+const MERGED_REQUEST_BYTES: Option<usize> = Some(1_000_000);
+
 /// An idle pool halves once per idle timeout. This is 3.1 such timeouts, at 100 ticks per second.
 const TICKS_TO_HALVE_THREE_TIMES: u64 = IDLE_TIMEOUT.as_secs() * 310;
 
@@ -59,6 +62,8 @@ struct Model {
     connecting: Option<usize>,
     /// Whether the new producers of a resize succeed in connecting.
     can_connect: bool,
+    /// The size of each event that is sent from now on.
+    event_bytes: usize,
     /// The lane of each event in flight, oldest first.
     in_flight: VecDeque<Lane>,
     /// The index of the producer that each partition has used since the last reset.
@@ -87,6 +92,7 @@ impl Model {
             observed: HEALTHY,
             connecting: None,
             can_connect: true,
+            event_bytes: SMALL_EVENT_BYTES,
             in_flight: VecDeque::new(),
             producers: BTreeMap::new(),
             last_report: 0,
@@ -116,7 +122,7 @@ impl Model {
         let first_producer = *self.producers.entry(lane).or_insert(producer);
         assert_eq!(first_producer, producer, "a partition moved");
 
-        let was_idle = self.pool.on_sent(lane, || self.now);
+        let was_idle = self.pool.on_sent(lane, self.event_bytes, || self.now);
         assert_eq!(was_idle, self.in_flight.is_empty());
         self.in_flight.push_back(lane);
     }
@@ -345,6 +351,53 @@ fn the_pool_doubles_while_requests_queue_and_halves_when_idle() {
     model.run_load(2000, 60, linear_capacity);
     model.run_load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
     assert_eq!(model.sizes, [2, 4, 8, 4, 2, 1]);
+}
+
+fn model_with_merged_requests() -> Model {
+    let mut model = Model::with_max_size(8);
+    model.pool.set_merged_request_bytes(MERGED_REQUEST_BYTES);
+    model
+}
+
+#[test]
+fn many_busy_partitions_do_not_grow_a_pool_that_merges_requests() {
+    let mut model = model_with_merged_requests();
+    model.run_load(2000, 60, linear_capacity);
+    assert!(model.sizes.is_empty(), "{:?}", model.sizes);
+}
+
+#[test]
+fn a_pool_that_merges_requests_grows_for_a_backlog_and_shrinks_under_live_traffic() {
+    let mut model = model_with_merged_requests();
+    // The 60 events in flight have 15 MB. Four producers are the first size at which each has at most five full requests.
+    model.event_bytes = 250_000;
+    model.run_load(2000, 60, linear_capacity);
+    assert_eq!(model.sizes, [2, 4]);
+
+    model.event_bytes = SMALL_EVENT_BYTES;
+    model.run_load(TICKS_TO_HALVE_THREE_TIMES, 60, linear_capacity);
+    assert_eq!(model.sizes, [2, 4, 2, 1]);
+}
+
+#[test]
+fn the_bytes_in_flight_follow_a_partition_to_its_new_leader() {
+    let mut assignment = Assignment::new(1);
+    let lanes = [lane(0, 0), lane(0, 1)];
+    for lane in lanes {
+        assignment.producer_for(lane, LEADER);
+        assignment.on_sent(lane, 600_000);
+        assignment.on_sent(lane, 1);
+    }
+    assert_eq!(assignment.max_needed_requests(MERGED_REQUEST_BYTES), 2);
+
+    assignment.producer_for(lanes[0], LEADER + 1);
+    assert_eq!(assignment.max_needed_requests(MERGED_REQUEST_BYTES), 1);
+
+    for lane in lanes {
+        assignment.on_acknowledged(lane);
+        assignment.on_acknowledged(lane);
+    }
+    assert_eq!(assignment.max_needed_requests(MERGED_REQUEST_BYTES), 0);
 }
 
 #[test]

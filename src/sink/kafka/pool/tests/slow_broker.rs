@@ -2,8 +2,10 @@
 //!
 //! The pool's *size* is its number of producers. A resize first *drains* the old producers by waiting for their events in
 //! flight. It then resets the relay to its *slow start*, in which a partition sends one event and awaits its
-//! acknowledgement before it sends more. A reset also makes the relay repeat any unacknowledged events. Each request carries the events of
-//! one partition, and a producer has at most `MAX_IN_FLIGHT` (five) requests in flight, so more producers serve more partitions at once.
+//! acknowledgement before it sends more. A reset also makes the relay repeat any unacknowledged events.
+//!
+//! The model is that of `merge_requests: false`. Each request carries the events of one partition, and a producer has at most
+//! `MAX_IN_FLIGHT` (five) requests in flight, so more producers serve more partitions at once.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use std::{iter, mem};
 
 use tokio::time::Instant;
 
-use super::{HEALTHY, LEADER};
+use super::{HEALTHY, LEADER, SMALL_EVENT_BYTES};
 use crate::sink::Lane;
 use crate::sink::kafka::MAX_IN_FLIGHT;
 use crate::sink::kafka::partition::lane;
@@ -155,7 +157,7 @@ impl SlowBrokerModel {
                 }
                 partition.in_client.extend(partition.in_relay.pop_front());
                 partition.unacknowledged += 1;
-                self.pool.on_sent(lane_of(index), || self.now);
+                self.pool.on_sent(lane_of(index), SMALL_EVENT_BYTES, || self.now);
             }
         }
     }
