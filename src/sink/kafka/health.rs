@@ -31,8 +31,9 @@ pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const ISOLATION_TIMEOUT: Duration = PROGRESS_TIMEOUT;
 /// How long an entry stays in [`BrokerActivity::served_waits`], from which a busy leader's normal delay is estimated.
 const SERVED_WAIT_MAX_AGE: Duration = PROGRESS_TIMEOUT;
-/// A busy leader serves its partitions in turn, so a long wait can be normal. A wait counts as normal up to this multiple of the longest
-/// one that the leader has recently ended with an acknowledgement. For example, if a partition was served after 20 s, others may wait 80 s.
+/// Partitions that do not share a request are served in turn, so a long wait for a busy leader can be normal. A wait counts as normal up to
+/// this multiple of the longest one that the leader has recently ended with an acknowledgement. For example, if a partition was served
+/// after 20 s, others may wait 80 s.
 const MAX_QUEUE_WAIT_FACTOR: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);

@@ -36,7 +36,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// partition.
 const LARGE_EVENT_BACKOFF: Duration = Duration::from_secs(600);
 
-/// Whether the request for a batch of `size` bytes may exceed [`EVENT_HUBS_MAX_REQUEST_BYTES`].
+/// Whether the request for a batch of `size` bytes may exceed [`EVENT_HUBS_MAX_REQUEST_BYTES`]. Merged requests stay below that
+/// limit, so only a batch that goes out alone can exceed it.
 pub(super) fn is_large(size: usize) -> bool {
     size > EVENT_HUBS_MAX_REQUEST_BYTES - REQUEST_OVERHEAD_BYTES
 }
