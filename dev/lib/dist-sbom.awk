@@ -7,11 +7,16 @@ function component(kind, ref, name, version, more) {
         kind, ref, ref, name, version, more)
 }
 
+# The fields of a component that our build changes.
+function patched(notes) { return ", \"pedigree\": {\"patches\": [{\"type\": \"unofficial\"}], \"notes\": \"" notes "\"}" }
+
 function add(text) { components = components (components ? ",\n    " : "") text }
 
 $1 == "library" {
     ref = "pkg:generic/" $2 "@" $3
-    add(component("library", ref, $2, $3, $4 ? ", \"cpe\": \"cpe:2.3:a:" $4 ":" $3 ":*:*:*:*:*:*:*\"" : ""))
+    more = $4 ? ", \"cpe\": \"cpe:2.3:a:" $4 ":" $3 ":*:*:*:*:*:*:*\"" : ""
+    if ($2 == "librdkafka") more = more patched("Patched at build time to merge Produce requests. See librdkafka-patch/README.md in pgoutbox's source.")
+    add(component("library", ref, $2, $3, more))
     uses[crate("pgoutbox", version)] = uses[crate("pgoutbox", version)] ", \"" ref "\""
     next
 }
