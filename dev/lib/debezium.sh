@@ -3,7 +3,7 @@
 # shellcheck shell=bash
 
 # With another Kafka than the one it was built on, classes are missing.
-readonly DEBEZIUM_VERSION=3.7.1.Final DEBEZIUM_KAFKA=4.3.1 DEBEZIUM_APICURIO=2.6.13.Final
+readonly DEBEZIUM_VERSION=3.8.0.Final DEBEZIUM_KAFKA=4.4.0 DEBEZIUM_APICURIO=2.6.13.Final
 readonly DEBEZIUM_HOME=$DIST/debezium-$DEBEZIUM_VERSION-apicurio-$DEBEZIUM_APICURIO
 
 debezium_packages() {
