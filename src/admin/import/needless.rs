@@ -20,7 +20,8 @@ const REASONS: [(&str, &str); 19] = [
     (
         "positions are confirmed as events settle, and an idle outbox retains no WAL",
         "heartbeat.* topic.heartbeat.* lsn.flush.* flush.lsn.source status.update.interval.ms offset.* \
-         offsets.* internal.slot.seek.to.known.offset.on.start xmin.fetch.interval.ms",
+         offsets.* internal.slot.seek.to.known.offset.on.start xmin.fetch.interval.ms \
+         database.shutdown.drain.timeout.ms",
     ),
     (
         "events are streamed, and `source.postgres.window` limits how many are in flight",
@@ -59,7 +60,7 @@ const REASONS: [(&str, &str); 19] = [
         "only inserts into the outbox are events, and each becomes one record",
         "tombstones.on.delete skipped.operations message.* \
          skip.messages.without.change table.exclude.list table.blacklist schema.* \
-         replica.identity.autoset.values guardrail.*",
+         table.filter.excluded.cache.size replica.identity.autoset.values guardrail.*",
     ),
     ("the sink's `create_topics` applies to all topics", "topic.creation.*"),
     (
@@ -85,7 +86,8 @@ const REASONS: [(&str, &str); 19] = [
     (
         "pgoutbox has its own commands, logs, metrics and alerts",
         "signal.* notification.* custom.* statistics.metrics.enabled internal.advanced.metrics.enable \
-         internal.offset.activity.monitor.interval.ms openlineage.* quarkus.* api.enabled",
+         internal.offset.activity.monitor.interval.ms internal.wal.search.warning.interval.ms \
+         wal.search.warning.interval.ms openlineage.* quarkus.* api.enabled",
     ),
     (
         "messages are always persistent and use publisher confirms",

@@ -183,6 +183,17 @@ fn options_are_carried_over_or_reported() {
 }
 
 #[test]
+fn options_for_shutdown_and_warnings_are_listed_with_a_reason() {
+    for (option, reason) in [
+        ("database.shutdown.drain.timeout.ms", "positions are confirmed as events settle"),
+        ("internal.wal.search.warning.interval.ms", "pgoutbox has its own commands, logs"),
+        ("wal.search.warning.interval.ms", "pgoutbox has its own commands, logs"),
+    ] {
+        assert_contains(&import_output(&[(option, "5000")]), &format!("- {option}: {reason}"));
+    }
+}
+
+#[test]
 fn a_connector_that_cannot_be_imported_whole_is_refused() {
     let router = "io.debezium.transforms.outbox.EventRouter";
     let two_routers = [("transforms", "outbox,second"), ("transforms.second.type", router)];
