@@ -10,10 +10,11 @@ use super::worker::{CONVERTER_OPTIONS, JSON_CONVERTER};
 
 const CONNECTOR: &str = "io.debezium.connector.postgresql.PostgresConnector";
 const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
+const FIELD_VALUE_PREDICATE: &str = "io.debezium.transforms.predicates.FieldValueMatches";
 const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
 
-/// The `suffix` argument of [`is_alias`] for a transform. An alias may shorten `JsonConverter` to `Json`, but the class names of
-/// transforms have no such common ending.
+/// The `suffix` argument of [`is_alias`] for a transform or a predicate. An alias may shorten `JsonConverter` to `Json`, but
+/// their class names have no such common ending.
 const NO_SUFFIX: &str = "";
 
 const CONFLUENT_CLOUD_CONNECTORS: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
@@ -81,6 +82,11 @@ pub(super) fn is_confluent_cloud(options: &Options) -> bool {
     options
         .value(CONNECTOR_CLASS_OPTION)
         .is_some_and(|class| CONFLUENT_CLOUD_CONNECTORS.contains(&class))
+}
+
+/// Whether `class` is Debezium's predicate `FieldValueMatches`, with or without its package.
+pub(super) fn is_field_value_predicate(class: &str) -> bool {
+    is_alias(class, FIELD_VALUE_PREDICATE, NO_SUFFIX)
 }
 
 /// Gives every known class its full name.

@@ -8,6 +8,7 @@
 
 use regex::Regex;
 
+use super::class::is_field_value_predicate;
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::EventRouter;
 use super::names::expand_regex;
@@ -40,6 +41,7 @@ pub(super) fn classify_tables(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
 ) -> Result<Tables, ConfigError> {
+    refuse_field_value_predicate(connector, router)?;
     let predicate = Predicate::of(connector, router)?;
     let Some(list) = connector.first_of(&TABLE_LIST_OPTIONS) else {
         return infer_tables(connector, router, predicate.as_ref());
@@ -69,6 +71,24 @@ pub(super) fn classify_tables(
         ));
     }
     Ok(tables)
+}
+
+/// Fails if the EventRouter's predicate is `FieldValueMatches`. Its `pattern` tests a field of each change and not the topic, so it
+/// can select only some rows of a table, which a list of tables cannot express.
+fn refuse_field_value_predicate(
+    connector: &DebeziumConnector,
+    router: &EventRouter<'_>,
+) -> Result<(), ConfigError> {
+    let Some(predicate) = router.get("predicate") else { return Ok(()) };
+    let class = connector.get(&format!("predicates.{}.type", predicate.value));
+    if class.is_some_and(|class| is_field_value_predicate(&class.value)) {
+        return Err(predicate.invalid(&format!(
+            "names a `FieldValueMatches` predicate, which cannot be imported: to send every row of \
+             the outbox tables, pass `--set {}= --set table.include.list=…`",
+            predicate.name
+        )));
+    }
+    Ok(())
 }
 
 /// Infers the outbox tables of a connector that has no table list, and therefore captures every table.

@@ -89,6 +89,40 @@ fn a_topic_predicate_selects_the_outbox_tables_or_fails_the_import() {
 }
 
 #[test]
+fn a_field_value_predicate_on_the_event_router_fails_the_import() {
+    for class in ["io.debezium.transforms.predicates.FieldValueMatches", "FieldValueMatches"] {
+        // The pattern also matches the table's topic, so the import would succeed if it took this for a topic predicate.
+        let mut options = vec![
+            ("transforms.outbox.predicate", "p"),
+            ("predicates.p.type", class),
+            ("predicates.p.field", "after.type"),
+            ("predicates.p.pattern", "shop.*"),
+        ];
+        let error = import_error(&connector_json(&options));
+        assert_contains(&error, "names a `FieldValueMatches` predicate");
+        assert_contains(&error, "--set transforms.outbox.predicate= ");
+
+        // An empty value removes the predicate, as the error advises.
+        options.push(("transforms.outbox.predicate", ""));
+        assert_eq!(outbox_tables(&options), ["shop.events"]);
+    }
+}
+
+#[test]
+fn a_filter_with_a_field_value_predicate_is_reported() {
+    let output = import_output(&[
+        ("transforms", "drop,outbox"),
+        ("transforms.drop.type", "org.apache.kafka.connect.transforms.Filter"),
+        ("transforms.drop.predicate", "p"),
+        ("predicates.p.type", "io.debezium.transforms.predicates.FieldValueMatches"),
+        ("predicates.p.field", "after.type"),
+        ("predicates.p.pattern", "Internal.*"),
+    ]);
+    assert_contains(&output, "`drop` (Filter)");
+    assert!(!output.contains(": unknown"), "{output}");
+}
+
+#[test]
 fn the_last_of_two_values_wins() {
     let extra_options = [(TABLE_LIST, "a.x"), (TABLE_LIST, "a.x,b.x")];
     // This is the same connector as a properties file, with one option per line.
