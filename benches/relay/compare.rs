@@ -3,6 +3,9 @@
 //!
 //! `BENCH_ONLY` selects scenarios, as in `compare/steady`. `BENCH_CONTENDERS` selects contenders, as in `pgoutbox,tuned`,
 //! where `tuned` is Debezium with settings for throughput and latency.
+//! `BENCH_ONLY=compare/steady/distant,compare/steady/replicated/distant BENCH_RUNS=5` measures the latency and the brokers' CPU
+//! usage on 6 and 60 partitions that are 2 and 20 ms away, as medians of five rounds.
+//!
 //! PostgreSQL runs in its own network namespace, unless `BENCH_LOOPBACK` is set or the namespace cannot be created.
 
 #[path = "compare/contender.rs"]

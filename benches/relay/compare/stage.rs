@@ -39,10 +39,10 @@ pub(super) struct Fixture {
     database: SocketAddr,
     /// A Kafka Connect worker for each selected configuration of Debezium.
     workers: Vec<(Tuning, Debezium)>,
-    /// Sets the delays that the proxy in front of the single broker adds to new connections.
-    link: watch::Sender<Link>,
-    /// The Kafka cluster with three brokers, which is started by the first scenario that needs it.
-    cluster: OnceCell<PrivateKafka>,
+    /// The proxy in front of the single broker.
+    proxies: Proxies,
+    /// The Kafka cluster with three brokers, and its proxies. The first scenario that needs it starts it.
+    cluster: OnceCell<(PrivateKafka, Proxies)>,
 }
 
 /// The topics of a scenario, and the kind of Kafka that has them.
@@ -64,6 +64,19 @@ pub(super) const REMOTE_KAFKA: KafkaSetup =
 pub(super) const REMOTE_KAFKA_60_PARTITIONS: KafkaSetup =
     KafkaSetup { partitions: 60, ..REMOTE_KAFKA };
 
+impl KafkaSetup {
+    /// Returns the setup of one topic with this many `partitions`, on a single broker that is `round_trip_ms` away.
+    pub(super) const fn distant(partitions: i32, round_trip_ms: u64) -> Self {
+        let link = Link::from_round_trip_and_replication_ms(round_trip_ms, 0);
+        Self { partitions, link: Some(link), ..LOCAL_KAFKA }
+    }
+
+    /// Returns this setup with three brokers. They replicate directly, so a proxy delays only the contender.
+    pub(super) const fn replicated(self) -> Self {
+        Self { is_replicated: true, ..self }
+    }
+}
+
 /// One run's input and output.
 pub(super) struct Job {
     /// The name of the outbox table, and of its publication.
@@ -76,6 +89,8 @@ pub(super) struct Job {
     pub(super) partitions: i32,
     /// The bootstrap servers for the contender, which may be a proxy.
     pub(super) brokers: String,
+    /// The process IDs of the brokers that have the topics.
+    pub(super) broker_pids: Vec<u32>,
     /// PostgreSQL's address for the contender, which may be a proxy.
     pub(super) database: SocketAddr,
     /// A direct connection to Kafka, which reads the topics' end offsets.
@@ -120,11 +135,7 @@ impl Fixture {
         };
         let database = SocketAddr::new(database_host, bench.database.cluster().port());
 
-        // The broker's listener `Misadvertised` advertises a port on which it does not listen. The delaying proxy listens on the
-        // advertised port, so that clients keep using the proxy after they have fetched the metadata.
-        let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
-        let target = port(bench.kafka.brokers_of(KafkaListener::Misadvertised));
-        let link = link::start(port(bench.kafka.misadvertised_address()), target).await;
+        let proxies = Proxies::start(&bench.kafka).await;
 
         let mut workers = Vec::new();
         for contender in Contender::selected() {
@@ -136,7 +147,7 @@ impl Fixture {
 
         let replicas = 1;
         warm_up(&bench.kafka, replicas).await;
-        Self { bench, network, own_host, database, workers, link, cluster: OnceCell::new() }
+        Self { bench, network, own_host, database, workers, proxies, cluster: OnceCell::new() }
     }
 
     pub(super) fn worker(&self, tuning: Tuning) -> &Debezium {
@@ -163,9 +174,11 @@ impl Fixture {
         is_backlog: bool,
     ) -> Job {
         let KafkaSetup { topic_count, partitions, link, is_replicated } = broker;
-        let (kafka, replicas) = match is_replicated {
-            true => (self.cluster.get_or_init(start_cluster).await, 3),
-            false => (&self.bench.kafka, 1),
+        let (kafka, proxies, replicas) = if is_replicated {
+            let (kafka, proxies) = self.cluster.get_or_init(start_cluster).await;
+            (kafka, proxies, 3)
+        } else {
+            (&self.bench.kafka, &self.proxies, 1)
         };
 
         let topics = Topics::new(&kafka.brokers(), "compare");
@@ -184,8 +197,10 @@ impl Fixture {
         topics.create("bench", partitions, replicas, /* topic_settings */ &[]).await;
         topic_names.push(topics.name("bench"));
 
-        self.link.send_replace(link.unwrap_or_default());
-        let brokers = if link.is_some() { kafka.misadvertised_address() } else { kafka.brokers() };
+        proxies.set_delays(link.unwrap_or_default());
+        let brokers = if link.is_some() { proxies.addresses.clone() } else { kafka.brokers() };
+        let broker_count = kafka.brokers().split(',').count();
+        let broker_pids = (0..broker_count).map(|broker| kafka.pid(broker)).collect();
         let slot = copy_slot(&self.bench, base_slot).await;
         let offset_reader =
             ClientConfig::new().set("bootstrap.servers", kafka.brokers()).create().unwrap();
@@ -198,6 +213,7 @@ impl Fixture {
             topic_names,
             partitions,
             brokers,
+            broker_pids,
             is_backlog,
         }
     }
@@ -281,8 +297,37 @@ impl Fixture {
     }
 }
 
-/// Starts a Kafka cluster with three brokers, and warms it up.
-async fn start_cluster() -> PrivateKafka {
+/// A delaying proxy in front of each broker of a cluster.
+struct Proxies {
+    /// The bootstrap servers that lead through the proxies.
+    addresses: String,
+    links: Vec<watch::Sender<Link>>,
+}
+
+impl Proxies {
+    /// Starts the proxies without delays. A broker's listener `Misadvertised` advertises a port on which it does not listen. Its
+    /// proxy listens there, so that clients keep using the proxies after they have fetched the metadata.
+    async fn start(kafka: &PrivateKafka) -> Self {
+        let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
+        let advertised = kafka.misadvertised_addresses();
+        let targets = kafka.brokers_of(KafkaListener::Misadvertised);
+        let mut links = Vec::new();
+        for (address, target) in advertised.iter().zip(targets.split(',')) {
+            links.push(link::start(port(address), port(target)).await);
+        }
+        Self { addresses: advertised.join(","), links }
+    }
+
+    /// Sets the delays that the proxies add to new connections.
+    fn set_delays(&self, link: Link) {
+        for sender in &self.links {
+            sender.send_replace(link);
+        }
+    }
+}
+
+/// Starts a Kafka cluster with three brokers and its proxies, and warms it up.
+async fn start_cluster() -> (PrivateKafka, Proxies) {
     let properties = vec![
         ("min.insync.replicas", "2".to_owned()),
         ("replica.lag.time.max.ms", "30000".to_owned()),
@@ -296,7 +341,8 @@ async fn start_cluster() -> PrivateKafka {
     let cluster = PrivateKafka::start(&options).await;
     let replicas = 3;
     warm_up(&cluster, replicas).await;
-    cluster
+    let proxies = Proxies::start(&cluster).await;
+    (cluster, proxies)
 }
 
 /// Sends and consumes small requests, so that each broker's JVM compiles its produce and fetch paths before the

@@ -30,10 +30,9 @@ const WARM_UP_SECONDS: u64 = 2;
 const POOL_WARM_UP_SECONDS: u64 = 9;
 
 /// Each scenario has a name, a title, the events per second, the events per transaction, and a Kafka setup.
-const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 14] = [
+const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 22] = [
     ("steady/1000/local", "1,000 events/s", 1000, 1, LOCAL_KAFKA),
     ("steady/100/local", "100 events/s", 100, 1, LOCAL_KAFKA),
-    ("steady/1000/remote", "1,000 events/s, broker 20 ms away", 1000, 1, REMOTE_KAFKA),
     (
         "steady/wide/local",
         "5,000 events/s, 60 partitions",
@@ -41,23 +40,62 @@ const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 14] = [
         10,
         KafkaSetup { partitions: 60, ..LOCAL_KAFKA },
     ),
+    // The names under `steady/distant` continue with the rate, the partition count and the round trip.
     (
-        "steady/wide/2ms",
+        "steady/distant/1000/6/2ms",
+        "1,000/s, 6 partitions, 2 ms",
+        1000,
+        1,
+        KafkaSetup::distant(6, 2),
+    ),
+    (
+        "steady/distant/1000/6/20ms",
+        "1,000/s, 6 partitions, 20 ms",
+        1000,
+        1,
+        KafkaSetup::distant(6, 20),
+    ),
+    (
+        "steady/distant/1000/60/2ms",
         "1,000/s, 60 partitions, 2 ms",
         1000,
         1,
-        KafkaSetup {
-            link: Some(Link::from_round_trip_and_replication_ms(2, 0)),
-            ..REMOTE_KAFKA_60_PARTITIONS
-        },
+        KafkaSetup::distant(60, 2),
     ),
-    ("steady/wide/20ms/1000", "1,000/s, 60 partitions, 20 ms", 1000, 1, REMOTE_KAFKA_60_PARTITIONS),
     (
-        "steady/wide/20ms/5000",
+        "steady/distant/1000/60/20ms",
+        "1,000/s, 60 partitions, 20 ms",
+        1000,
+        1,
+        KafkaSetup::distant(60, 20),
+    ),
+    (
+        "steady/distant/5000/6/2ms",
+        "5,000/s, 6 partitions, 2 ms",
+        5000,
+        10,
+        KafkaSetup::distant(6, 2),
+    ),
+    (
+        "steady/distant/5000/6/20ms",
+        "5,000/s, 6 partitions, 20 ms",
+        5000,
+        10,
+        KafkaSetup::distant(6, 20),
+    ),
+    (
+        "steady/distant/5000/60/2ms",
+        "5,000/s, 60 partitions, 2 ms",
+        5000,
+        10,
+        KafkaSetup::distant(60, 2),
+    ),
+    (
+        "steady/distant/5000/60/20ms",
         "5,000/s, 60 partitions, 20 ms",
         5000,
         10,
-        REMOTE_KAFKA_60_PARTITIONS,
+        KafkaSetup::distant(60, 20),
     ),
     (
         "steady/wide/20ms/topics",
@@ -77,7 +115,7 @@ const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 14] = [
             ..LOCAL_KAFKA
         },
     ),
-    // The next two repeat `steady/wide/20ms/1000` and `steady/wide/wait` with a fifth of the rate and five times the delays.
+    // The next two repeat `steady/distant/1000/60/20ms` and `steady/wide/wait` with a fifth of the rate and five times the delays.
     // Requests then queue in the same way, but a slow host does not run out of CPU.
     (
         "steady/slow/100ms",
@@ -120,6 +158,34 @@ const SCENARIOS: [(&str, &str, u64, u64, KafkaSetup); 14] = [
         100,
         1,
         KafkaSetup { is_replicated: true, ..LOCAL_KAFKA },
+    ),
+    (
+        "steady/replicated/distant/6/2ms",
+        "1,000/s, 6 partitions, 2 ms, 3 replicas",
+        1000,
+        1,
+        KafkaSetup::distant(6, 2).replicated(),
+    ),
+    (
+        "steady/replicated/distant/6/20ms",
+        "1,000/s, 6 partitions, 20 ms, 3 replicas",
+        1000,
+        1,
+        KafkaSetup::distant(6, 20).replicated(),
+    ),
+    (
+        "steady/replicated/distant/60/2ms",
+        "1,000/s, 60 partitions, 2 ms, 3 replicas",
+        1000,
+        1,
+        KafkaSetup::distant(60, 2).replicated(),
+    ),
+    (
+        "steady/replicated/distant/60/20ms",
+        "1,000/s, 60 partitions, 20 ms, 3 replicas",
+        1000,
+        1,
+        KafkaSetup::distant(60, 20).replicated(),
     ),
 ];
 
@@ -259,8 +325,8 @@ async fn run(
 
     // The consumer reports latencies per phase, so a new phase excludes the warm-up.
     consumer.begin_phase();
-    let meters = [contender.server_process_pattern(fixture), "kafka.Kafka".to_owned()]
-        .map(CpuMeter::for_processes_matching);
+    let server_meter = CpuMeter::for_processes_matching(contender.server_process_pattern(fixture));
+    let broker_seconds_before = broker_cpu_seconds(job);
     let cpu_seconds_before = usage::cpu_seconds(pid).unwrap();
     let started_at = Instant::now();
     // The idle time of all cores shows whether the run has saturated the machine.
@@ -272,7 +338,8 @@ async fn run(
     fixture.wait_for_records(job, warm_up_events + written).await;
 
     let relay = (usage::cpu_seconds(pid).unwrap() - cpu_seconds_before) * percent_per_cpu_second;
-    let [server, broker] = meters.map(|meter| meter.finish() * percent_per_cpu_second);
+    let broker = (broker_cpu_seconds(job) - broker_seconds_before) * percent_per_cpu_second;
+    let server = server_meter.finish() * percent_per_cpu_second;
     let latencies = last_phase(&consumer.finish().await);
     let memory = usage::peak_memory(pid) / f64::from(1 << 20);
     running.stop().await;
@@ -286,4 +353,9 @@ async fn run(
         ("p99", "p99, ms", Some(json_number(&latencies, "p99"))),
         ("memory", "Peak memory, MiB", Some(memory)),
     ]
+}
+
+/// Returns the CPU seconds that the job's brokers have used so far. Other brokers on the same host do not count.
+fn broker_cpu_seconds(job: &Job) -> f64 {
+    job.broker_pids.iter().map(|pid| usage::cpu_seconds(*pid).unwrap()).sum()
 }

@@ -227,6 +227,13 @@ impl PrivateKafka {
         format!("127.0.0.1:{}", self.brokers[0].misadvertised_port)
     }
 
+    /// Returns the address that each broker advertises for [`KafkaListener::Misadvertised`], in the order of [`Self::brokers_of`].
+    #[allow(dead_code, reason = "only `make compare` uses this")]
+    pub(crate) fn misadvertised_addresses(&self) -> Vec<String> {
+        let address = |broker: &Broker| format!("127.0.0.1:{}", broker.misadvertised_port);
+        self.brokers.iter().map(address).collect()
+    }
+
     /// A broker's process ID.
     pub(crate) fn pid(&self, broker: usize) -> u32 {
         self.brokers[broker].process.pid()
