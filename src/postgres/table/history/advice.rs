@@ -1,5 +1,5 @@
-//! Words the problems that a migration can cause for a configured column. Each fix has the table's complete `former_columns`
-//! setting, so that an operator can paste it and needs only one reload.
+//! Words the problems that a migration can cause for a configured column. A fix that names actual columns has the table's complete
+//! `former_columns` setting, so that an operator can paste it and needs only one reload. One with the placeholder `NEW` shows only its entry.
 
 use super::replacement::Replacement;
 use super::used::{Purpose, UsedName};
