@@ -174,8 +174,10 @@ impl Replacer<'_> {
             // `lowest` is the smaller of the topic's `max.message.bytes` and `segment.bytes`, or `None` if the former could not be read.
             if size_settings.lowest().is_none() && *rejected_batch_bytes > 0 {
                 // The limit is unknown, so estimate it at half of the rejected batch. The next producers use that as their batch size, and each
-                // further rejection halves it again.
-                let half = u32::try_from(rejected_batch_bytes / 2).unwrap_or(u32::MAX);
+                // further rejection halves it again. The rejected bytes can be those of several batches that were in flight together,
+                // but no batch was larger than `batch_size`.
+                let rejected_bytes = u32::try_from(*rejected_batch_bytes).unwrap_or(u32::MAX);
+                let half = rejected_bytes.min(batch_size) / 2;
                 state.size_limit.set_estimate(half.max(MIN_ESTIMATED_LIMIT_BYTES).min(batch_size));
             }
         }
