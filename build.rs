@@ -14,13 +14,20 @@ const PATCHED_FILE: &str = "rdkafka_broker.c";
 const EXPECTED_FINGERPRINT: u64 = 0x41d6_6b69_a1c8_78bd;
 
 /// Our lines, each with the number of the original line that it follows. None of librdkafka's own lines changes.
-const INSERTIONS: [(usize, &str); 8] = [
+const INSERTIONS: [(usize, &str); 11] = [
+    // Before and in `rd_kafka_broker_fail`, which precedes the declarations that the patch needs.
+    (
+        689,
+        "static void merge_fail_sent(rd_kafka_broker_t *, rd_kafka_bufq_t *, rd_kafka_resp_err_t);",
+    ),
+    (770, "merge_fail_sent(rkb, &tmpq_waitresp, err);"),
     (2839, r#"#include "merge_requests.c""#),
     // In `rd_kafka_send`, before it writes the request at the head of the output queue.
     (2854, "rkbuf = merge_queued_parts(rkb, rkbuf);"),
-    // In `rd_kafka_toppar_producer_serve`. These lift its limits on unsent requests and on unanswered messages, which
-    // `merge_begin_pass` replaces.
+    // In `rd_kafka_toppar_producer_serve`. The first and the last lift its limits on unsent requests and on unanswered
+    // messages, which `merge_begin_pass` replaces.
     (4273, "if (merge_is_enabled(rkb)) max_requests = 1;"),
+    (4421, "merge_sleep_while_draining(rkb, now, next_wakeup);"),
     (4434, "if (merge_is_enabled(rkb)) inflight = 0;"),
     // In `rd_kafka_broker_produce_toppars`: before its loop over the partitions, around each visit, and after the loop.
     (4574, "struct merge_pass pass = merge_begin_pass(rkb);"),
@@ -55,8 +62,12 @@ fn main() -> io::Result<()> {
     fs::write(output.join("patched_broker.c"), with_insertions(&original))?;
     replace_link(&output.join("librdkafka"), &librdkafka)?;
     replace_link(&output.join("patch"), &fs::canonicalize(PATCH_FOLDER)?)?;
-    let status =
-        Command::new("make").args(["-f", "patch/Makefile"]).current_dir(&output).status()?;
+    // The variables of an outer `make`, as in `make CPPFLAGS=… install`, would override those of librdkafka's build.
+    let status = Command::new("make")
+        .args(["-f", "patch/Makefile"])
+        .env_remove("MAKEFLAGS")
+        .current_dir(&output)
+        .status()?;
     if !status.success() {
         return Err(io::Error::other(format!("cannot compile the patched {PATCHED_FILE}")));
     }

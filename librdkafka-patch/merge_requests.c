@@ -92,6 +92,28 @@ static void merge_end_pass(const struct merge_pass *pass, rd_kafka_broker_t *rkb
         rd_kafka_broker_active_toppar_next(rkb, pass->next_start);
 }
 
+/* ---- Two faults of librdkafka that more batches in flight would make worse ---- */
+
+/* After an error or a change of leader, a partition *drains*: it sends nothing until its batches in flight are answered.
+ * Its next batch is overdue meanwhile, so the thread would spin. It must still poll, because the answers can arrive on the
+ * old leader's thread, which does not wake this one. */
+static void merge_sleep_while_draining(rd_kafka_broker_t *rkb, rd_ts_t now, rd_ts_t *next_wakeup) {
+    const rd_ts_t poll_interval_us = 10 * 1000;
+    if (merge_is_enabled(rkb))
+        *next_wakeup = now + poll_interval_us;
+}
+
+/* Purging a half-written request closes the connection. librdkafka would then fail the `sent` requests with the same
+ * _PURGE_QUEUE, which claims that their batches were not written. _PURGE_INFLIGHT admits that they may have been. */
+static void merge_fail_sent(rd_kafka_broker_t *rkb, rd_kafka_bufq_t *sent, rd_kafka_resp_err_t err) {
+    if (!merge_is_enabled(rkb) || err != RD_KAFKA_RESP_ERR__PURGE_QUEUE)
+        return;
+    /* With a time of 0, the scan fails every Produce request, whatever its deadline, and logs nothing. */
+    const int are_sent = 1;
+    rd_kafka_broker_bufq_timeout_scan(rkb, are_sent, sent, NULL, RD_KAFKAP_Produce, RD_KAFKA_RESP_ERR__PURGE_INFLIGHT, 0,
+                                      NULL, 0);
+}
+
 /* ---- The parts of a merged request ---- */
 
 struct merge_part {

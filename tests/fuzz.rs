@@ -129,7 +129,7 @@ targets!(pgoutput replication login connection_string libpq_files configuration 
 /// Compiles and runs a test of the patch to librdkafka, which is written in C, and returns what it has printed.
 fn run_test_of_patch(name: &str) -> String {
     let mut make = Command::new("make");
-    make.args(["-f", "patch/Makefile", name]).current_dir(env!("OUT_DIR"));
+    make.args(["-f", "patch/Makefile", name]).env_remove("MAKEFLAGS").current_dir(env!("OUT_DIR"));
     let output = make.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
