@@ -11,13 +11,13 @@ librdkafka_patch.a: patched_broker.c patch/merge_requests.c
 	rm -f $@
 	$(AR) crs $@ patched_broker.o
 
-# tests/fuzz.rs runs the two tests. Only here are warnings errors, because a newer compiler must not break an installation.
+# tests/fuzz.rs runs the tests. Only here are warnings errors, because a newer compiler must not break an installation.
 # librdkafka's macros do not check a length for overflow before they reject it, so that check is off.
 TEST_CC = $(CC) $(CPPFLAGS) $(filter-out -w,$(CFLAGS)) -I. -isystem librdkafka/src -g -O0 \
 	-Werror -Wextra -Wno-unused-parameter -Wno-missing-field-initializers \
 	-fsanitize=address,undefined -fno-sanitize=signed-integer-overflow -fno-sanitize-recover=all
 TEST_LIBS = librdkafka/src/librdkafka.a $(LDFLAGS) $(LIBS)
-.PHONY: fuzz_responses test_versions
+.PHONY: fuzz_responses test_purge test_versions
 
 # This test includes the patched file, to reach its static functions.
 fuzz_responses:
@@ -26,4 +26,9 @@ fuzz_responses:
 
 test_versions:
 	$(TEST_CC) patch/$@.c patched_broker.c $(TEST_LIBS) -o $@
+	./$@
+
+# Compiling the patched file with the sanitizers is slow, and this test reaches little of it.
+test_purge:
+	$(TEST_CC) patch/$@.c librdkafka_patch.a $(TEST_LIBS) -o $@
 	./$@

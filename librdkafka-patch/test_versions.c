@@ -1,39 +1,21 @@
 /* Sends merged requests to librdkafka's mock broker in each version of Produce, and reads the records back. The real
  * brokers of the other tests only ever get the newest version. tests/fuzz.rs runs this. */
 
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-#include "rdkafka.h"
-#include "rdkafka_mock.h"
-
-void pgoutbox_merge_requests(rd_kafka_t *rk);
+#include "test_support.h"
 
 #define PRODUCE_API_KEY 0
 #define PARTITIONS 30
 #define TOPIC_COUNT 2
 #define RECORDS (TOPIC_COUNT * PARTITIONS)
-#define TIMEOUT_MS 30000
 static const char *const TOPICS[TOPIC_COUNT] = {"orders", "invoices"};
-
-#define CHECK(condition)                                               \
-    do {                                                               \
-        if (!(condition)) {                                            \
-            fprintf(stderr, "line %d: %s\n", __LINE__, #condition);    \
-            exit(1);                                                   \
-        }                                                              \
-    } while (0)
 
 static int delivered;
 
 static void count_delivery(rd_kafka_t *rk, const rd_kafka_message_t *message, void *opaque) {
     CHECK(!message->err && message->offset >= 0);
     delivered++;
-}
-
-static void set(rd_kafka_conf_t *conf, const char *name, const char *value) {
-    CHECK(rd_kafka_conf_set(conf, name, value, NULL, 0) == RD_KAFKA_CONF_OK);
 }
 
 /* Sends each partition one record, whose value is its topic and partition, and waits for the reports. */

@@ -144,3 +144,8 @@ fn librdkafka_patch_splits_damaged_responses_safely() {
 fn librdkafka_patch_merges_requests_of_each_version() {
     assert!(run_test_of_patch("test_versions").contains("all versions passed"));
 }
+
+#[test]
+fn librdkafka_patch_reports_sent_batches_as_possibly_written() {
+    assert!(run_test_of_patch("test_purge").contains("the purge passed"));
+}
