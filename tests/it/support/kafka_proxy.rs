@@ -2,13 +2,17 @@
 //! like a faulty one, or like a Kafka-compatible service such as Redpanda.
 //!
 //! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of the requests.
-//! The proxy answers SASL logins itself. The submodule `wire` parses, builds and edits the protocol's messages.
+//! The proxy answers SASL logins itself. The submodules `wire` and `produce` parse, build and edit the protocol's messages,
+//! and `damage` corrupts Produce responses.
 
 mod wire;
+mod produce;
+mod damage;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -19,7 +23,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-use self::wire::{ProduceRequest, TopicPartition};
+pub(crate) use self::damage::ResponseDamage;
+use self::produce::{Batch, ProduceRequest, ProduceResponse, TopicPartition, Version};
 use super::free_port;
 use crate::common::proxy::replace_advertised_port;
 
@@ -35,12 +40,18 @@ pub(crate) struct KafkaProxy {
 /// How the proxy differs from the broker. A change applies to the requests that arrive after it.
 #[derive(Default)]
 pub(crate) struct KafkaFaults {
-    /// The next Produce request gets this error, and does not reach the broker.
+    /// The batches of the next Produce request get this error, and do not reach the broker.
     pub(crate) next_produce_error: Option<Code>,
-    /// Every Produce request gets this error, and does not reach the broker.
+    /// The batches of every Produce request get this error, and do not reach the broker.
     pub(crate) produce_error: Option<Code>,
+    /// If set, those two errors apply only to the partitions with this index. A request's other batches reach the broker.
+    pub(crate) failing_partition: Option<i32>,
     /// The throttle time that accompanies `next_produce_error` and `produce_error`.
     pub(crate) throttle_time_ms: i32,
+    /// The response to the next Produce request with several batches is damaged in this way.
+    pub(crate) next_damage: Option<ResponseDamage>,
+    /// New connections are offered Produce only up to this version, instead of the newest one that the proxy knows.
+    pub(crate) max_produce_version: Option<i16>,
     /// The shortest time between a Produce request and its response.
     pub(crate) produce_latency: Duration,
     /// The broker sees each producer under a new ID, so it has no state for it and accepts any first sequence number.
@@ -61,9 +72,17 @@ pub(crate) struct KafkaFaults {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProduceCounts {
     pub(crate) requests: usize,
+    /// A request has one batch for each of its partitions.
+    pub(crate) batches: usize,
     pub(crate) records: usize,
-    /// The most requests for one partition that were unanswered at the same time, over all connections.
+    /// The requests whose response had an error for some batches, but not for all.
+    pub(crate) partly_failed_requests: usize,
+    pub(crate) max_batches_per_request: usize,
+    pub(crate) max_request_bytes: usize,
+    /// The most batches of one partition that were unanswered at the same time, over all connections.
     pub(crate) max_in_flight_per_partition: usize,
+    /// The most requests of any kind, not only Produce, that were unanswered on one connection at the same time.
+    pub(crate) max_in_flight_per_connection: usize,
     /// The `request.timeout.ms` of the first request.
     pub(crate) first_timeout_ms: Option<i32>,
 }
@@ -96,6 +115,11 @@ impl KafkaProxy {
         *self.state.counts.lock()
     }
 
+    /// Makes [`Self::produced`] count only what arrives from now on.
+    pub(crate) fn reset_counts(&self) {
+        *self.state.counts.lock() = ProduceCounts::default();
+    }
+
     /// Holds Produce responses back until they are released. Requests still reach the broker.
     pub(crate) fn hold_responses(&self) {
         self.state.holds_responses.send_replace(true);
@@ -118,7 +142,7 @@ struct ProxyState {
     broker_port: u16,
     faults: Mutex<KafkaFaults>,
     counts: Mutex<ProduceCounts>,
-    /// The number of unanswered Produce requests. A request whose connection has closed stays unanswered.
+    /// The number of unanswered batches. A batch whose connection has closed stays unanswered.
     in_flight: Mutex<BTreeMap<TopicPartition, usize>>,
     /// Whether Produce responses are being held back.
     holds_responses: watch::Sender<bool>,
@@ -134,9 +158,50 @@ struct PendingRequest {
 }
 
 struct PendingProduce {
-    partition: TopicPartition,
+    version: Version,
+    /// The partition of each batch that the client has sent.
+    partitions: Vec<TopicPartition>,
+    /// How the proxy has rejected batches in place of the broker, if it has.
+    rejection: Option<Rejection>,
+    /// The damage to the response, with the partition whose batch was withheld for it.
+    damage: Option<(ResponseDamage, TopicPartition)>,
     /// The earliest time at which the response may be sent.
     respond_at: Instant,
+}
+
+struct Rejection {
+    partitions: Vec<TopicPartition>,
+    code: Code,
+    throttle_time_ms: i32,
+}
+
+impl KafkaFaults {
+    /// Removes the batches that get an error from `request`. Returns `None` if there are none.
+    fn reject_batches(&mut self, request: &mut ProduceRequest) -> Option<Rejection> {
+        let code = self.next_produce_error.or(self.produce_error)?;
+        let is_failing =
+            |batch: &mut Batch| self.failing_partition.is_none_or(|it| it == batch.partition.index);
+        let rejected = request.batches.extract_if(.., is_failing);
+        let partitions = Vec::from_iter(rejected.map(|batch| batch.partition));
+        if partitions.is_empty() {
+            return None;
+        }
+        self.next_produce_error = None;
+        Some(Rejection { partitions, code, throttle_time_ms: self.throttle_time_ms })
+    }
+
+    /// Removes the last batch from `request` if its response is to be damaged. Returns the damage and that batch's partition.
+    fn withhold_batch(
+        &mut self,
+        request: &mut ProduceRequest,
+    ) -> Option<(ResponseDamage, TopicPartition)> {
+        if request.batches.len() < 2 {
+            return None;
+        }
+        let damage = self.next_damage.take()?;
+        let withheld = request.batches.pop()?;
+        Some((damage, withheld.partition))
+    }
 }
 
 impl ProxyState {
@@ -155,9 +220,10 @@ impl ProxyState {
         let (from_client, to_client) = client.split();
         let (from_broker, to_broker) = broker.split();
         let (sender, receiver) = mpsc::channel(MAX_PENDING_REQUESTS);
+        let unanswered = AtomicUsize::new(0);
         tokio::try_join!(
-            self.forward_requests(from_client, to_broker, sender),
-            self.forward_responses(from_broker, to_client, receiver),
+            self.forward_requests(from_client, to_broker, sender, &unanswered),
+            self.forward_responses(from_broker, to_client, receiver, &unanswered),
         )?;
         Ok(())
     }
@@ -167,10 +233,13 @@ impl ProxyState {
         mut client: ReadHalf<'_>,
         mut broker: WriteHalf<'_>,
         queue: mpsc::Sender<PendingRequest>,
+        unanswered: &AtomicUsize,
     ) -> io::Result<()> {
         loop {
             let mut request = wire::read_frame(&mut client).await?;
             let pending = self.on_request(&mut request);
+            let unanswered_earlier = unanswered.fetch_add(1, Ordering::Relaxed);
+            self.count_in_flight_on_connection(unanswered_earlier + 1);
             if pending.own_response.is_none() {
                 wire::write_frame(&mut broker, &request).await?;
             }
@@ -183,6 +252,7 @@ impl ProxyState {
         mut broker: ReadHalf<'_>,
         mut client: WriteHalf<'_>,
         mut queue: mpsc::Receiver<PendingRequest>,
+        unanswered: &AtomicUsize,
     ) -> io::Result<()> {
         let mut holds_responses = self.holds_responses.subscribe();
         while let Some(pending) = queue.recv().await {
@@ -197,18 +267,21 @@ impl ProxyState {
                 holds_responses.wait_for(|holds| !*holds).await.map_err(io::Error::other)?;
                 // The request stops counting as in flight before the response is written, because the client may send its next request
                 // immediately, and both would then be counted.
-                self.count_response(&produce.partition);
+                self.count_response(&produce.partitions);
+                let edited = self.edit_produce_response(produce, &response);
+                response = edited.ok_or(io::ErrorKind::ConnectionAborted)?;
             }
+            unanswered.fetch_sub(1, Ordering::Relaxed);
             wire::write_frame(&mut client, &response).await?;
         }
         Ok(())
     }
 
     /// Applies the faults to a request, which may modify it or answer it in place of the broker.
-    fn on_request(&self, request: &mut [u8]) -> PendingRequest {
+    fn on_request(&self, request: &mut Vec<u8>) -> PendingRequest {
         let api_key = wire::api_key(request);
         let own_response = match api_key {
-            wire::PRODUCE => return self.on_produce(ProduceRequest::parse(request)),
+            wire::PRODUCE => return self.on_produce(request),
             wire::SASL_HANDSHAKE => Some(wire::handshake_response(request)),
             wire::SASL_AUTHENTICATE => {
                 let error = self.faults.lock().login_errors.pop();
@@ -222,29 +295,65 @@ impl ProxyState {
         PendingRequest { api_key, own_response, produce: None }
     }
 
-    fn on_produce(&self, mut request: ProduceRequest<'_>) -> PendingRequest {
+    fn on_produce(&self, message: &mut Vec<u8>) -> PendingRequest {
+        let mut request = ProduceRequest::parse(message);
+        let partitions = request.batches.iter().map(|batch| batch.partition.clone()).collect();
         let mut faults = self.faults.lock();
-        self.count_request(&request);
-        if faults.has_forgotten_producers {
-            request.change_producer_id();
-        }
+        self.count_request(&request, message.len());
 
-        let error = faults.next_produce_error.take().or(faults.produce_error);
-        let own_response = error.map(|code| request.error_response(code, faults.throttle_time_ms));
+        if faults.has_forgotten_producers {
+            for batch in &mut request.batches {
+                batch.change_producer_id();
+            }
+        }
+        let rejection = faults.reject_batches(&mut request);
+        let damage = faults.withhold_batch(&mut request);
+        *message = request.encode();
+
+        // A request without any batch left is not forwarded.
+        let own_response = request.batches.is_empty().then(|| request.empty_response().encode());
         let respond_at = Instant::now() + faults.produce_latency;
-        let produce = PendingProduce { partition: request.partition, respond_at };
+        let produce =
+            PendingProduce { version: request.version, partitions, rejection, damage, respond_at };
         PendingRequest { api_key: wire::PRODUCE, own_response, produce: Some(produce) }
     }
 
-    /// Applies the faults to a response, and advertises the proxy's port instead of the broker's, so that clients stay on it.
+    /// Applies the faults to a Produce response. Returns `None` if the connection must close instead.
+    fn edit_produce_response(&self, produce: PendingProduce, message: &[u8]) -> Option<Vec<u8>> {
+        let mut response = ProduceResponse::parse(message, produce.version);
+        if let Some(rejection) = produce.rejection {
+            for partition in rejection.partitions {
+                response.add_entry(partition, rejection.code);
+            }
+            response.sort_entries();
+            response.throttle_time_ms = rejection.throttle_time_ms;
+        }
+        if self.faults.lock().hides_offsets {
+            for entry in &mut response.entries {
+                entry.base_offset = -1;
+            }
+        }
+        if response.is_partial_failure() {
+            self.counts.lock().partly_failed_requests += 1;
+        }
+
+        match produce.damage {
+            Some((damage, withheld)) => damage.apply(response, withheld),
+            None => Some(response.encode()),
+        }
+    }
+
+    /// Applies the faults that do not concern Produce to a response, and advertises the proxy's port instead of the broker's,
+    /// so that clients stay on it.
     fn rewrite_response(&self, api_key: i16, response: &mut Vec<u8>) {
         let faults = self.faults.lock();
         match api_key {
             wire::API_VERSIONS => {
                 let hidden_api = faults.lacks_describe_configs.then_some(wire::DESCRIBE_CONFIGS);
-                *response = wire::restrict_api_versions(response, hidden_api);
+                let produce_version =
+                    faults.max_produce_version.unwrap_or(*produce::VERSIONS.end());
+                *response = wire::restrict_api_versions(response, hidden_api, produce_version);
             }
-            wire::PRODUCE if faults.hides_offsets => wire::hide_base_offset(response),
             wire::METADATA if faults.has_redpanda_id => {
                 wire::overwrite_cluster_id(response, "redpanda.");
                 replace_advertised_port(response, self.broker_port, self.port);
@@ -253,19 +362,33 @@ impl ProxyState {
         }
     }
 
-    fn count_request(&self, request: &ProduceRequest<'_>) {
+    fn count_request(&self, request: &ProduceRequest, request_bytes: usize) {
         let mut in_flight = self.in_flight.lock();
-        let unanswered = in_flight.entry(request.partition.clone()).or_default();
-        *unanswered += 1;
-
         let mut counts = self.counts.lock();
         counts.requests += 1;
         counts.first_timeout_ms.get_or_insert(request.timeout_ms);
-        counts.records += request.record_count();
-        counts.max_in_flight_per_partition = counts.max_in_flight_per_partition.max(*unanswered);
+        counts.max_batches_per_request = counts.max_batches_per_request.max(request.batches.len());
+        counts.max_request_bytes = counts.max_request_bytes.max(request_bytes);
+
+        for batch in &request.batches {
+            let unanswered = in_flight.entry(batch.partition.clone()).or_default();
+            *unanswered += 1;
+            counts.batches += 1;
+            counts.records += batch.record_count();
+            counts.max_in_flight_per_partition =
+                counts.max_in_flight_per_partition.max(*unanswered);
+        }
     }
 
-    fn count_response(&self, partition: &TopicPartition) {
-        *self.in_flight.lock().get_mut(partition).unwrap() -= 1;
+    fn count_in_flight_on_connection(&self, requests: usize) {
+        let mut counts = self.counts.lock();
+        counts.max_in_flight_per_connection = counts.max_in_flight_per_connection.max(requests);
+    }
+
+    fn count_response(&self, partitions: &[TopicPartition]) {
+        let mut in_flight = self.in_flight.lock();
+        for partition in partitions {
+            *in_flight.get_mut(partition).unwrap() -= 1;
+        }
     }
 }

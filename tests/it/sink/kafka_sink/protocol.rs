@@ -157,8 +157,8 @@ async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition()
 
     let produced = fixture.proxy.produced();
     assert_eq!(produced.max_in_flight_per_partition, 1, "{produced:?}");
-    // A request must have at least ten records on average.
-    assert!(produced.records >= 10 * produced.requests, "the batches are small: {produced:?}");
+    // A batch must have at least ten records on average.
+    assert!(produced.records >= 10 * produced.batches, "the batches are small: {produced:?}");
     let mut expected = Vec::from_iter(0..EVENTS);
     expected.sort_by_key(|number| number % PARTITIONS);
     assert_eq!(fixture.numbers_in_topic(), expected);
@@ -296,8 +296,8 @@ impl Fixture {
     }
 
     /// Makes the broker forget the producer, and sends event 1, which gets a retriable error that the proxy holds back. Only one
-    /// event is sent, so that later batches could still overtake it: librdkafka sends no further batch to a partition that has
-    /// five or more unacknowledged records.
+    /// event is sent, so that later batches could overtake it even without merged requests: librdkafka then sends no further
+    /// batch to a partition that has five or more unacknowledged records.
     async fn forget_producer_and_reject_event_1(&self, driver: &mut SinkDriver) {
         self.proxy.faults().has_forgotten_producers = true;
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);

@@ -1,5 +1,5 @@
-//! Parses and builds the Kafka messages that the tests' fault-injecting proxy needs, in the versions that librdkafka uses
-//! with it. A message is passed without the size prefix of its frame. An unexpected layout causes a panic.
+//! Parses and builds the Kafka messages other than Produce that the tests' fault-injecting proxy needs, in the versions that
+//! librdkafka uses. A message is passed without the size prefix of its frame. An unexpected layout causes a panic.
 
 use std::io;
 
@@ -16,80 +16,8 @@ pub(super) const API_VERSIONS: i16 = 18;
 pub(super) const DESCRIBE_CONFIGS: i16 = 32;
 pub(super) const SASL_AUTHENTICATE: i16 = 36;
 
-/// The proxy offers no later version, because those add record errors and variable-length integers.
-const PRODUCE_VERSION: i16 = 7;
-
 /// The resource type of a broker in `DescribeConfigs`.
 const BROKER_RESOURCE: i8 = 4;
-
-// These are byte positions in a record batch. The CRC covers everything from the attributes on.
-const CRC_OFFSET: usize = 17;
-const ATTRIBUTES_OFFSET: usize = 21;
-const PRODUCER_ID_OFFSET: usize = 43;
-const RECORD_COUNT_OFFSET: usize = 57;
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TopicPartition {
-    topic: String,
-    index: i32,
-}
-
-/// A Produce request. librdkafka sends one record batch in each.
-pub(super) struct ProduceRequest<'a> {
-    pub(super) partition: TopicPartition,
-    pub(super) timeout_ms: i32,
-    /// Everything that precedes the record batch.
-    header: &'a [u8],
-    batch: &'a mut [u8],
-}
-
-impl<'a> ProduceRequest<'a> {
-    pub(super) fn parse(request: &'a mut [u8]) -> Self {
-        let mut fields: &[u8] = request;
-        let _api_key = fields.get_i16();
-        assert_eq!(fields.get_i16(), PRODUCE_VERSION);
-        let _correlation_id = fields.get_i32();
-        let _client_id = get_string(&mut fields);
-        let _transactional_id = get_string(&mut fields);
-        let _acks = fields.get_i16();
-        let timeout_ms = fields.get_i32();
-        assert_eq!(fields.get_i32(), 1, "the number of topics");
-        let topic = get_string(&mut fields);
-        assert_eq!(fields.get_i32(), 1, "the number of partitions");
-        let index = fields.get_i32();
-        let batch_size = fields.get_u32() as usize;
-
-        let header_size = request.len() - batch_size;
-        let (header, batch) = request.split_at_mut(header_size);
-        Self { partition: TopicPartition { topic, index }, timeout_ms, header, batch }
-    }
-
-    pub(super) fn record_count(&self) -> usize {
-        let mut field = &self.batch[RECORD_COUNT_OFFSET..];
-        field.get_u32() as usize
-    }
-
-    /// Sets the highest byte of the producer ID, which gives an ID that the broker has not assigned to anyone.
-    pub(super) fn change_producer_id(&mut self) {
-        self.batch[PRODUCER_ID_OFFSET] = 1;
-        let crc = crc32c(&self.batch[ATTRIBUTES_OFFSET..]);
-        self.batch[CRC_OFFSET..ATTRIBUTES_OFFSET].copy_from_slice(&crc.to_be_bytes());
-    }
-
-    pub(super) fn error_response(&self, code: Code, throttle_time_ms: i32) -> Vec<u8> {
-        let mut response = response_header(self.header);
-        response.put_i32(1); // The number of topics.
-        put_string(&mut response, &self.partition.topic);
-        response.put_i32(1); // The number of partitions.
-        response.put_i32(self.partition.index);
-        response.put_i16(code as i16);
-        response.put_i64(-1); // The base offset.
-        response.put_i64(-1); // The log append time.
-        response.put_i64(-1); // The log start offset.
-        response.put_i32(throttle_time_ms);
-        response
-    }
-}
 
 pub(super) async fn read_frame(stream: &mut ReadHalf<'_>) -> io::Result<Vec<u8>> {
     let size = stream.read_u32().await?;
@@ -109,16 +37,13 @@ pub(super) fn api_key(mut request: &[u8]) -> i16 {
     request.get_i16()
 }
 
-/// Sets the base offset of a Produce response to -1, which means that the offsets of the records are unknown.
-pub(super) fn hide_base_offset(response: &mut [u8]) {
-    // The response ends with the base offset, the log append time, the log start offset and the throttle time.
-    let start = response.len() - 3 * size_of::<i64>() - size_of::<i32>();
-    let mut field = &mut response[start..];
-    field.put_i64(-1);
-}
-
-/// Rewrites an `ApiVersions` response of version 3 so that it omits `hidden_api`, and limits the version of Produce.
-pub(super) fn restrict_api_versions(mut response: &[u8], hidden_api: Option<i16>) -> Vec<u8> {
+/// Rewrites an `ApiVersions` response of version 3 so that it omits `hidden_api`, and offers Produce only up to
+/// `max_produce_version`.
+pub(super) fn restrict_api_versions(
+    mut response: &[u8],
+    hidden_api: Option<i16>,
+    max_produce_version: i16,
+) -> Vec<u8> {
     let correlation_id = response.get_i32();
     assert_eq!(response.get_i16(), 0, "the error code");
     // A compact array starts with its length plus one, as a variable-length integer.
@@ -137,7 +62,7 @@ pub(super) fn restrict_api_versions(mut response: &[u8], hidden_api: Option<i16>
         }
         apis.put_i16(key);
         apis.put_i16(min_version);
-        apis.put_i16(if key == PRODUCE { PRODUCE_VERSION } else { max_version });
+        apis.put_i16(if key == PRODUCE { max_produce_version } else { max_version });
         apis.put_u8(tagged_field_count);
         offered_count += 1;
     }
@@ -243,20 +168,4 @@ fn get_compact_length(fields: &mut &[u8]) -> usize {
 fn put_string(message: &mut Vec<u8>, text: &str) {
     message.put_i16(text.len().try_into().unwrap());
     message.put_slice(text.as_bytes());
-}
-
-fn crc32c(bytes: &[u8]) -> u32 {
-    const REVERSED_POLYNOMIAL: u32 = 0x82f6_3b78;
-    let mut crc = u32::MAX;
-    for byte in bytes {
-        crc ^= u32::from(*byte);
-        for _ in 0..8 {
-            let has_carry = crc & 1 == 1;
-            crc >>= 1;
-            if has_carry {
-                crc ^= REVERSED_POLYNOMIAL;
-            }
-        }
-    }
-    !crc
 }
