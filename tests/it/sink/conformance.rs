@@ -33,7 +33,7 @@ const MAX_AMAZON_MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// Defines a module for each test function, with one test per sink. That test passes it the sink's [`Setup`].
 macro_rules! on_every_sink {
-    ($($test:ident),+) => { $(on_every_sink!($test: kafka, rabbitmq, http, nats, sqs, sns);)+ };
+    ($($test:ident),+) => { $(on_every_sink!($test: kafka, kafka_without_merged_requests, rabbitmq, http, nats, sqs, sns);)+ };
     ($test:ident: $($sink:ident),+) => {
         mod $test {
             $(#[tokio::test(flavor = "multi_thread")]
@@ -49,6 +49,15 @@ on_every_sink!(
     a_slow_sink_causes_backpressure_and_a_hanging_one_does_not_block_other_sinks,
     a_rejected_event_parks_only_its_key_and_commands_work
 );
+
+// The other tests compare the order of different keys, which only a single partition keeps.
+mod on_several_partitions {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nothing_is_lost_or_reordered_by_outages_and_crashes() {
+        let setup = Box::pin(super::kafka_with_several_partitions()).await;
+        Box::pin(super::nothing_is_lost_or_reordered_by_outages_and_crashes(setup)).await;
+    }
+}
 
 /// The broker or server behind a sink, from which a test reads what was delivered.
 enum Receiver {
@@ -97,9 +106,21 @@ fn port_of_url(url: &str) -> u16 {
 }
 
 async fn kafka() -> Setup {
+    kafka_with(/* partitions */ 1, /* merge_requests */ true).await
+}
+
+/// Only the requests of different partitions can be merged.
+async fn kafka_with_several_partitions() -> Setup {
+    kafka_with(/* partitions */ 6, /* merge_requests */ true).await
+}
+
+async fn kafka_without_merged_requests() -> Setup {
+    kafka_with(/* partitions */ 1, /* merge_requests */ false).await
+}
+
+async fn kafka_with(partitions: i32, merge_requests: bool) -> Setup {
     let topics = Topics::new(&kafka_brokers(), "conformance");
     let proxy = Proxy::start_for_broker(port_of_url(&kafka_brokers())).await;
-    let partitions = 1;
     let replication_factor = 1;
     topics
         .create(
@@ -112,7 +133,9 @@ async fn kafka() -> Setup {
     // Kafka applies the limit to a whole batch after compression. Small batches keep ordinary events below the limit, and
     // turning compression off keeps an event that is padded with filler bytes above it.
     let properties = json!({"compression.type": "none", "batch.size": MAX_MESSAGE_BYTES / 2});
-    let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
+    let brokers = format!("127.0.0.1:{}", proxy.port());
+    let sink =
+        json!({"brokers": brokers, "merge_requests": merge_requests, "properties": properties});
     (
         SinkOutbox::create(json!({"kafka": sink}), json!({"topic": topics.name("order")})).await,
         proxy,
