@@ -48,6 +48,8 @@ pub struct Scenario {
     /// Whether the first relay starts in polling mode.
     pub polls: bool,
     pub sinks: [Broker; 2],
+    /// The setting `merge_requests` of the Kafka sinks.
+    pub merges_requests: bool,
     pub postgres: Version,
     /// Whether the walk has tenants.
     pub tenants: bool,
@@ -134,6 +136,8 @@ impl<'a> Walk<'a> {
             // the next cycle.
             polls: (seed % sink_kinds + seed / sink_kinds) & 1 == 0,
             sinks: [broker(seed), broker(rng.random::<u32>().into())],
+            // Every third seed turns merging off, unless the walk runs an earlier release, which does not know the setting.
+            merges_requests: seed % 3 != 1 || options.old_binary.is_some(),
             postgres: if rng.random() { Version::Oldest } else { Version::Newest },
             tenants: rng.random_bool(0.6),
             // Every third seed is recoverable. That rules out logical messages, which cannot be read from a table after a slot is lost.
@@ -155,6 +159,16 @@ impl<'a> Walk<'a> {
         let pooler =
             scenario.database.pooler.then(|| Pooler::start(&server.cluster, proxy.port(), &logs));
         let registry = RUNTIME.block_on(MockRegistry::start());
+
+        let create_destination = |broker: Broker| -> Result<Destination> {
+            let mut destination = Destination::create(broker)?;
+            if matches!(broker, Broker::Kafka) && !scenario.merges_requests {
+                destination.sink["kafka"]["merge_requests"] = false.into();
+            }
+            Ok(destination)
+        };
+        let destinations =
+            [create_destination(scenario.sinks[0])?, create_destination(scenario.sinks[1])?];
 
         Ok(Self {
             options,
@@ -179,10 +193,7 @@ impl<'a> Walk<'a> {
             pooler: pooler.transpose()?,
             postgres_proxy: proxy,
             server,
-            destinations: [
-                Destination::create(scenario.sinks[0])?,
-                Destination::create(scenario.sinks[1])?,
-            ],
+            destinations,
             step: 0,
             settled_at: 0,
             action: "",
