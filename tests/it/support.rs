@@ -51,6 +51,7 @@ mod browser;
 mod settings;
 mod certificates;
 mod relay;
+mod valgrind;
 mod refusal;
 mod help;
 mod parked;
@@ -86,6 +87,7 @@ pub(crate) use services::{RabbitVersion, Server, kafka_brokers, kafka_libraries,
 pub(crate) use settings::Settings;
 pub(crate) use token_server::TokenServer;
 pub(crate) use topic::Topics;
+pub(crate) use valgrind::RelayUnderValgrind;
 pub(crate) use versions::{is_soak, small_unless_soak, versions_of};
 pub(crate) use wait::{WaitTimer, wait_until, wait_while_progressing, with_stall_timeout};
 pub(crate) use webhook::Webhook;

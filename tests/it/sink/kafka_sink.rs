@@ -18,6 +18,7 @@ mod idle;
 mod setup;
 mod login;
 mod protocol;
+mod merged_requests;
 mod sizes;
 mod blocked_destinations;
 mod tokens;

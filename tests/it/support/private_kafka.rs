@@ -239,6 +239,12 @@ impl PrivateKafka {
         self.brokers[broker].process.pid()
     }
 
+    /// Returns what a broker has logged since its last start.
+    pub(crate) fn log(&self, broker: usize) -> String {
+        let (_path, text) = self.brokers[broker].process.output();
+        text
+    }
+
     /// A broker's `log.dirs`.
     pub(crate) fn data_directory(&self, broker: usize) -> PathBuf {
         self.brokers[broker].dir.path().join("data")

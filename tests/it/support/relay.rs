@@ -54,6 +54,14 @@ impl Relay {
         Self::spawn(command, settings.http_port(), Some(file))
     }
 
+    /// Like [`Self::start`], but appends the relay's command line to `launcher`, which must run it in the same process.
+    pub(crate) fn start_with_launcher(settings: &Settings, launcher: Command) -> Self {
+        let file = ConfigFile::new(settings);
+        let mut command = file.binary.command_with_launcher(launcher, &["run"]);
+        command.envs(file.environment.clone()).stdin(Stdio::null());
+        Self::spawn(command, settings.http_port(), Some(file))
+    }
+
     /// Starts one shard of a set, which listens on the configured port plus its index.
     pub(crate) fn start_shard(settings: &Settings, index: u16) -> Self {
         let mut relay = Self::start_with(settings, &["--shard", &index.to_string()], &[]);

@@ -128,6 +128,11 @@ pub(super) fn chromium() -> PathBuf {
     PathBuf::from(required_env_var("CHROMIUM"))
 }
 
+/// Returns the path of the valgrind executable.
+pub(super) fn valgrind() -> PathBuf {
+    PathBuf::from(required_env_var("VALGRIND"))
+}
+
 /// Returns the path of the PgBouncer executable.
 pub(crate) fn pgbouncer() -> PathBuf {
     PathBuf::from(required_env_var("PGBOUNCER"))

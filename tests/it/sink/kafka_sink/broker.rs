@@ -95,6 +95,11 @@ impl Broker {
         Self { address: kafka.brokers(), dedicated: Some(kafka), pooled: None }
     }
 
+    /// Returns the log of a dedicated broker.
+    pub(crate) fn log(&self) -> String {
+        self.dedicated.as_ref().expect("a dedicated broker").log(FIRST_BROKER)
+    }
+
     /// Returns the configuration of a sink that connects to one listener of a dedicated broker.
     pub(crate) fn sink_config_for_listener(
         &self,
