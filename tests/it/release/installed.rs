@@ -11,12 +11,16 @@ mod image;
 mod service;
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use machine::{DEBIAN_RELEASES, Machine, dist_artifact};
 use tempfile::TempDir;
 
-use crate::support::{Database, Process, Server, Settings, run_to_end};
+use crate::support::{
+    Database, KafkaProxy, Process, Relay, Server, Settings, Topics, kafka_brokers, run_to_end,
+};
 
 /// Runs `program`, a relay that delivers to standard output, until it has printed an event.
 ///
@@ -44,6 +48,14 @@ async fn set_up_outbox() -> (Database, Settings) {
     (database, settings)
 }
 
+/// Unpacks the archive into the empty directory `dir`, and returns the path of its only top-level folder.
+fn unpack_archive(dir: &TempDir) -> PathBuf {
+    run_to_end(
+        Command::new("tar").arg("-xzf").arg(dist_artifact(".tar.gz")).arg("-C").arg(dir.path()),
+    );
+    fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path()
+}
+
 #[test]
 #[ignore = "make test-dist"]
 fn lintian_reports_no_errors_or_warnings() {
@@ -56,11 +68,7 @@ fn lintian_reports_no_errors_or_warnings() {
 #[ignore = "make test-dist"]
 fn relative_links_in_the_installed_documents_resolve() {
     let dir = TempDir::new().unwrap();
-    run_to_end(
-        Command::new("tar").arg("-xzf").arg(dist_artifact(".tar.gz")).arg("-C").arg(dir.path()),
-    );
-    let unpacked = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
-    let documents = unpacked.path().join("share/doc/pgoutbox");
+    let documents = unpack_archive(&dir).join("share/doc/pgoutbox");
     let pages = fs::read_dir(documents.join("docs")).unwrap().map(|page| page.unwrap().path());
 
     let mut links = 0;
@@ -78,6 +86,33 @@ fn relative_links_in_the_installed_documents_resolve() {
 
     // The test must not pass merely because it no longer finds the links.
     assert!(links > 100, "{links}");
+}
+
+/// The released binary is linked differently from the tests' own, so it could lack the patch of librdkafka.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-dist"]
+async fn the_released_binary_sends_many_partitions_in_one_request() {
+    let topics = Topics::new(&kafka_brokers(), "installed");
+    topics.create("order", /* partitions */ 60, /* replicas */ 1, &[]).await;
+    let proxy = KafkaProxy::start(&kafka_brokers()).await;
+    proxy.faults().produce_latency = Duration::from_millis(100);
+    let database = Database::create(Server::Newest, "installed").await;
+    database.create_outbox().await;
+    let dir = TempDir::new().unwrap();
+    let mut settings =
+        Settings::new(&database, &topics).with("sinks.events.kafka.brokers", proxy.address());
+    settings.program = unpack_archive(&dir).join("bin/pgoutbox");
+    Relay::init(&settings, &database.admin_url());
+    let _relay = Relay::streaming(&settings).await;
+
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+                  SELECT 'order', n, 'happened', '{}' FROM generate_series(1, 600) n";
+    database.sql().run(insert).await;
+    database.wait_confirmed(database.wal_end().await).await;
+
+    // The first events can leave one by one, but only five requests may be in flight, and all other partitions share the next one.
+    let produced = proxy.produced();
+    assert!(produced.max_batches_per_request >= 10, "{produced:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
