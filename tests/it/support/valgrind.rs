@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::services::valgrind;
 use super::{Relay, Settings, run_to_end};
 
-const OPTIONS: [&str; 7] = [
+const OPTIONS: [&str; 8] = [
     // This replaces `malloc` and `free` in the executable itself, and not only in the C library.
     "--soname-synonyms=somalloc=NONE",
     // Valgrind runs one thread at a time, and would otherwise let a busy one starve the others.
@@ -21,6 +21,11 @@ const OPTIONS: [&str; 7] = [
     "--show-leak-kinds=definite",
     "--errors-for-leak-kinds=definite",
     "--error-exitcode=99",
+    concat!(
+        "--suppressions=",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/it/support/valgrind/suppressions.txt"
+    ),
 ];
 
 /// A relay allocates far more blocks than this while it starts.
