@@ -87,6 +87,36 @@ async fn the_pool_grows_for_a_distant_broker_and_shrinks_when_idle_without_dupli
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn merged_requests_need_only_one_producer_for_a_distant_broker() {
+    let topics = Topics::new(&kafka_brokers(), "pool");
+    let (_proxy, brokers) = distant_broker().await;
+    topics.create("order", 40, 1, &[]).await;
+    let start_relay = async |merge_requests: bool| {
+        let sink = json!({"kafka": {"brokers": brokers, "merge_requests": merge_requests}});
+        let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
+        let relay = Relay::streaming(&outbox.settings).await;
+        (outbox, relay)
+    };
+    let (merging_outbox, merging) = start_relay(true).await;
+    let (unmerged_outbox, unmerged) = start_relay(false).await;
+
+    // Both relays get the same traffic. The one that does not merge shows that it has lasted long enough for a pool to grow.
+    let mut written = 0;
+    wait_until("the pool without merged requests has grown", async || {
+        for outbox in [&merging_outbox, &unmerged_outbox] {
+            let padding_bytes = 0;
+            outbox.insert_with_distinct_keys("order", written..written + 100, padding_bytes).await;
+        }
+        written += 100;
+        (resize_count(&unmerged) > 0).then_some(())
+    })
+    .await;
+
+    merging_outbox.wait_settled_with_parked([]).await;
+    assert_eq!(resize_count(&merging), 0, "{}", merging.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_event_overtakes_the_rejected_first_batch_of_a_new_producer() {
     let topics = Topics::new(&kafka_brokers(), "first");
     let (_proxy, brokers) = distant_broker().await;
