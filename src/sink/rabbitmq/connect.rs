@@ -103,9 +103,8 @@ impl Connector {
             let tap = Arc::new(Tap::default());
             let (stream, _socket_guard) = self.open_stream(server, error_context, &tap).await?;
             let login = self.login(server, secret, stream).await;
-            let has_greeted = tap.greeting().is_some();
             let connection =
-                login.map_err(|error| error_context.login_failure(&error, has_greeted))?;
+                login.map_err(|error| explain_login(error_context, &error, &tap, secret))?;
             close_gracefully(&connection).await;
             Ok::<(), Failure>(())
         });
@@ -156,7 +155,7 @@ impl Connector {
         };
         let connection = self.login(server, &password, stream).await.map_err(|error| {
             self.unsupported_mechanism_failure(error_context, &tap)
-                .unwrap_or_else(|| error_context.login_failure(&error, tap.greeting().is_some()))
+                .unwrap_or_else(|| explain_login(error_context, &error, &tap, &password))
         })?;
 
         let configuration = connection.configuration();
@@ -282,5 +281,20 @@ impl Connector {
             error_context.server
         );
         Some(Failure::fixable(message).code("sasl").fix(fix))
+    }
+}
+
+/// Describes a failed login with `password`. `tap` has seen what the server sent.
+fn explain_login(
+    error_context: &AmqpErrorContext,
+    error: &lapin::Error,
+    tap: &Tap,
+    password: &Secret,
+) -> Failure {
+    let has_greeted = tap.greeting().is_some();
+    let password_bytes = password.expose().len();
+    match error_context.long_password_failure(error, password_bytes) {
+        Some(failure) if has_greeted => failure,
+        _ => error_context.login_failure(error, has_greeted),
     }
 }

@@ -26,6 +26,10 @@ const NOT_ALLOWED: u16 = 530;
 const WRONG_PORT_FIX: &str =
     "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
+/// A password of this length may not fit into the default `initial_frame_max` of 4,096 bytes,
+/// because the frame also has the user's name and the client's properties.
+const LONG_PASSWORD_BYTES: usize = 3500;
+
 const CONNECTION_LIMIT_FIX: &str =
     "close unused connections, or raise the connection limit of the virtual host, user or node";
 
@@ -211,6 +215,26 @@ impl AmqpErrorContext {
             }),
             _ => self.classify_disconnect(error, "did not complete the login"),
         }
+    }
+
+    /// Describes a login that the server has cut off after its greeting, if a long password explains
+    /// that. RabbitMQ gives no reason for rejecting a frame at that stage.
+    pub(super) fn long_password_failure(
+        &self,
+        error: &Error,
+        password_bytes: usize,
+    ) -> Option<Failure> {
+        if password_bytes < LONG_PASSWORD_BYTES || !matches!(error.kind(), ErrorKind::IOError(_)) {
+            return None;
+        }
+        let what_happened = format!(
+            "cut off the login, probably because its password or token of {password_bytes} bytes is too large"
+        );
+        let frame_bytes = (password_bytes + 1024).next_power_of_two();
+        Some(self.classify_disconnect(error, &what_happened).fix(format!(
+            "if RabbitMQ's log has `frame_too_large`, set `initial_frame_max = {frame_bytes}` in \
+             `rabbitmq.conf` and restart it, or request a token with fewer claims"
+        )))
     }
 
     pub(super) fn connect_timeout_failure(&self) -> Failure {

@@ -21,6 +21,7 @@ use crate::support::{Certificates, PrivateRabbit, Proxy, QueueKind, Rabbit, Rabb
 
 on_rabbitmq!(
     a_rejected_login_fails_the_start,
+    a_token_that_exceeds_the_first_frame_is_named_as_the_cause,
     a_connection_limit_is_a_transient_failure,
     hosts_are_tried_in_turn,
     amqps_works_with_a_private_ca_and_a_client_certificate,
@@ -61,6 +62,14 @@ async fn a_rejected_login_fails_the_start(version: RabbitVersion) {
     let tls_to_plaintext_port = config(&[format!("amqps://localhost:{}", node.port)]);
     let (class, _, failure) = expect_start_failure(&tls_to_plaintext_port).await;
     assert_eq!(class, FailureClass::Fixable, "{failure}");
+}
+
+async fn a_token_that_exceeds_the_first_frame_is_named_as_the_cause(version: RabbitVersion) {
+    let rabbit = Rabbit::create(version, "token");
+    let url = rabbit.node().url(rabbit.name(), &"t".repeat(10_000), rabbit.name());
+    let (_, _, failure) = expect_start_failure(&config(&[url])).await;
+    assert!(failure.to_string().contains("token of 10000 bytes"), "{failure}");
+    assert!(failure.known_fix().unwrap().contains("initial_frame_max"), "{failure:?}");
 }
 
 async fn a_connection_limit_is_a_transient_failure(version: RabbitVersion) {
