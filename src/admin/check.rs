@@ -28,7 +28,6 @@ pub(super) use sinks::RowSample;
 
 pub use crate::postgres::preflight::login::check_replication_connection;
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode};
@@ -36,12 +35,11 @@ use crate::net::tls::{expired_certificate_failure, server_config};
 use crate::outbox::Shape;
 use crate::postgres::client::{Settings, SqlSession, SslMode};
 use crate::postgres::preflight::{
-    COLUMNS_SUBJECT, Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, polling,
-    preflight,
+    Context, Preflight, PreflightPurpose, adapt_fixes_to_provider, polling, preflight,
 };
 use crate::postgres::table::CatalogCache;
 use crate::primitives::failure::Failure;
-use crate::report::finding::{Finding, Level};
+use crate::report::finding::{Finding, drop_consequences_of_holds};
 
 /// Runs all checks. Problems are returned as findings, so this fails only if the configuration cannot be used.
 pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
@@ -67,25 +65,8 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
 
     let sink_findings = sinks::check(config, sample).await?;
     let mut findings = [source_findings, config_findings, sink_findings].concat();
-    if matches!(config.source, SourceConfig::Postgres(_)) {
-        report_holds_once(&mut findings);
-    }
+    drop_consequences_of_holds(&mut findings);
     Ok(findings)
-}
-
-/// Keeps only the first error for each column hold. A hold also obstructs backfills, scheduled events and the sampling of rows.
-/// Those findings are worded differently, but all have the hold's fix, which names its table.
-fn report_holds_once(findings: &mut Vec<Finding>) {
-    let holds =
-        findings.iter().filter(|it| it.subject == COLUMNS_SUBJECT && it.severity == Level::Error);
-    let hold_fixes: HashSet<String> = holds.filter_map(|hold| hold.fix.clone()).collect();
-    let mut reported_fixes = HashSet::new();
-    findings.retain(|finding| match &finding.fix {
-        Some(fix) if hold_fixes.contains(fix) => {
-            finding.severity == Level::Error && reported_fixes.insert(fix.clone())
-        }
-        _ => true,
-    });
 }
 
 /// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.

@@ -8,7 +8,7 @@ use crate::config::{Config, HttpTls};
 use crate::net::http_client::{HttpError, RelayPeer};
 use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
-use crate::service::status::{ProblemTracker, StatusSnapshot};
+use crate::service::status::{ProblemTracker, StatusSnapshot, list_attention};
 
 /// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults if there is none.
 pub(super) fn relay_at_url(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
@@ -63,9 +63,12 @@ pub(super) async fn fetch_status(peer: &RelayPeer) -> Result<(Value, StatusSnaps
         .fix(wrong_address_fix)
     })?;
 
-    // Older relays do not list their problems, so derive those from the rest of the status.
+    // Older relays do not list their problems or what needs attention, so derive those from the rest of the status.
     if document.get("problems").is_none() {
         status.problems = ProblemTracker::default().update(&status);
+    }
+    if document.get("attention").is_none() {
+        status.attention = list_attention(&status);
     }
     Ok((document, status))
 }

@@ -26,13 +26,14 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The kinds of problem in a relay's status that explain why events are late. `CatchUp` is the delivery of parked events
 /// after an outage. The kind that only says "not streaming" is left out, because it names no cause. This command's own checks of the
 /// database and the sinks are then more useful.
-const DELAYING_PROBLEMS: [ProblemKind; 11] = [
+const DELAYING_PROBLEMS: [ProblemKind; 12] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
     ProblemKind::SourceUnreachable,
     ProblemKind::SinkDown,
     ProblemKind::StateUnavailable,
     ProblemKind::Blocked,
+    ProblemKind::Stalled,
     ProblemKind::Gap,
     ProblemKind::Parked,
     ProblemKind::MissingColumn,

@@ -43,6 +43,8 @@ pub enum Binding {
 /// The reason why rows cannot be turned into events, and the change of the configuration that releases them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnHold {
+    /// Identifies the hold: the configured table or pattern, a dot, and the column's name.
+    pub column: String,
     pub message: String,
     pub fix: String,
     /// Whether the table has never had the column, so that the fault may be in the configuration.
@@ -135,6 +137,11 @@ impl Binding {
 
 impl ColumnHold {
     pub fn to_failure(&self) -> Failure {
-        Failure::fixable(self.message.clone()).fix(self.fix.clone())
+        self.explain(Failure::fixable(self.message.clone()))
+    }
+
+    /// Attributes `failure` to this hold, and gives it the hold's fix.
+    pub fn explain(&self, failure: Failure) -> Failure {
+        failure.fix(self.fix.clone()).with_held_column(&self.column)
     }
 }

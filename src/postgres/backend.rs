@@ -63,7 +63,7 @@ use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
 use crate::relay::pause::PauseChannel;
-use crate::relay::report::journal::Tone;
+use crate::relay::report::journal::{Journal, Tone};
 use crate::relay::resend::Resender;
 use crate::relay::store::{SessionStart, Store, StoreContent};
 use crate::report::finding::Finding;
@@ -396,6 +396,7 @@ impl Postgres {
         owner: &StateOwner,
         position: Lsn,
         start: SessionStart,
+        journal: Journal,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
         // The holder carries this session's epoch, which fences the workers' writes.
         let holder = owner.holder.clone();
@@ -410,7 +411,8 @@ impl Postgres {
         let connector = Connector::new(config, &self.settings);
         let signal = self.resend_signal.clone();
         let resender =
-            resend::worker::start(session, &connector, config, holder.clone(), signal).await?;
+            resend::worker::start(session, &connector, config, holder.clone(), signal, journal)
+                .await?;
         let store = store::worker::start(
             &connector,
             config.source.clone(),

@@ -19,6 +19,7 @@
 //! | `age` | Estimates how old a WAL position is, which gives the lag in seconds |
 //! | `forecast` | Extrapolates when the retained WAL will have used up a given space |
 //! | `exhaustion` | Makes the forecasts for the slot, the WAL volume and parking |
+//! | `silence` | Detects a relay that receives nothing although the WAL grows |
 //! | `idle` | Keeps a slot without a reader from `idle_replication_slot_timeout` |
 //! | `archiver` | Determines how far the WAL is archived |
 //! | `listing` | Lists `pg_wal`, on servers that allow it |
@@ -36,6 +37,7 @@ mod spill;
 mod age;
 mod forecast;
 mod exhaustion;
+mod silence;
 mod watcher;
 mod tables;
 

@@ -53,7 +53,7 @@ use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
 /// The subject of the findings about renamed and removed columns. An error with this subject reports a hold.
-pub const COLUMNS_SUBJECT: &str = "columns";
+const COLUMNS_SUBJECT: &str = "columns";
 
 /// The configuration, connection settings and SQL session that every check uses.
 #[derive(Clone, Copy)]

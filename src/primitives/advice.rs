@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 use super::failure::Failure;
 use super::shell;
 
+pub const ALERTS_TEST: OwnCommand = OwnCommand("alerts test");
 pub const AUDIT: OwnCommand = OwnCommand("audit");
 pub const CHECK: OwnCommand = OwnCommand("check");
 pub const CLEAN: OwnCommand = OwnCommand("clean");

@@ -51,6 +51,8 @@ struct Parts {
     /// A machine-readable error code. See [`Failure::code`].
     code: Option<String>,
     fix: Option<String>,
+    /// See [`Failure::with_held_column`].
+    held_column: Option<String>,
     /// What a sink knows about a failed delivery, such as whether the event or its destination is at fault.
     delivery: Classification,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -75,6 +77,7 @@ impl Failure {
                 message,
                 code: None,
                 fix: None,
+                held_column: None,
                 delivery: Classification::default(),
                 source: None,
             }),
@@ -116,6 +119,18 @@ impl Failure {
     pub fn code(mut self, code: impl Into<String>) -> Self {
         self.parts.code = Some(code.into());
         self
+    }
+
+    /// Records that the failure follows from the column hold on `column`. One hold fails many
+    /// operations, whose messages differ, and reports use this name to state it only once.
+    #[must_use]
+    pub fn with_held_column(mut self, column: &str) -> Self {
+        self.parts.held_column = Some(column.to_owned());
+        self
+    }
+
+    pub fn held_column(&self) -> Option<&str> {
+        self.parts.held_column.as_deref()
     }
 
     /// Sets the underlying error, which is displayed after the message.

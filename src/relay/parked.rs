@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::rerouting::{Assignment, Rerouter};
 use crate::outbox::{OutboxEvent, Place, Shape, Transaction};
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Failure, FailureScope};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{DeadLetterCause, UNMATCHED_CODE};
 
@@ -192,4 +192,14 @@ pub fn qualified_name(schema: &str, table: &str) -> String {
 /// at fault, or no route matches it.
 pub fn may_skip(failure: &Failure) -> bool {
     failure.is_caused_by_event() || failure.error_code() == Some(UNMATCHED_CODE)
+}
+
+/// Returns the error code by which a failure is grouped, or a generic one if it has none.
+pub fn grouping_code(failure: &Failure) -> String {
+    failure.error_code().unwrap_or("refused").to_owned()
+}
+
+/// Whether `failure` would keep an event waiting even if its sink were reachable.
+pub fn outlasts_outage(failure: &Failure) -> bool {
+    !failure.is_unavailability() && failure.scope() != FailureScope::Sink
 }

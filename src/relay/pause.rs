@@ -116,6 +116,23 @@ pub struct PausedSink {
     pub events: u64,
 }
 
+impl PausedSink {
+    /// Says that the sink is paused, by whom, until when and why.
+    pub fn describe(&self) -> String {
+        let mut text = format!("sink `{}` is paused", self.sink);
+        if !self.operator.is_empty() {
+            text.push_str(&format!(" by {}", self.operator));
+        }
+        if let Some(until) = self.until {
+            text.push_str(&format!(" until {}", until.format_to_minute(Timestamp::now())));
+        }
+        if let Some(reason) = &self.reason {
+            text.push_str(&format!(" ({reason})"));
+        }
+        text
+    }
+}
+
 /// Carries the pauses from a backend to its relay, and the relay's acknowledgement back. Clones share one channel.
 #[derive(Clone, Debug, Default)]
 pub struct PauseChannel {

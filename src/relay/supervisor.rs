@@ -31,7 +31,7 @@ use super::pause::PauseChannel;
 use super::report::journal::Journal;
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
-use super::report::state::{RelayStatus, State};
+use super::report::state::{RelayStatus, ReportedFailure, State, Statement};
 use super::standby::Readiness;
 use super::stop::StopSignal;
 use crate::config::{Config, OnHalt};
@@ -283,7 +283,7 @@ impl<B: Backend> Relay<B> {
         let pipeline = Mutex::new(pipeline);
         let publish = |state: State| {
             publisher.update(|status| {
-                status.state = state;
+                status.set_state(state, Vec::new());
                 status.sinks = pipeline.lock().dispatch.statuses();
             });
         };
@@ -326,7 +326,9 @@ impl<B: Backend> Relay<B> {
             if !stays_halted {
                 let fix =
                     failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
-                self.publisher.set_state(State::Starting { reason: format!("{failure}{fix}") });
+                let state = State::Starting { reason: format!("{failure}{fix}") };
+                let causes = vec![Statement::new("", ReportedFailure::of(&failure))];
+                self.publisher.update(|status| status.set_state(state, causes));
             }
             return Ok(RETRY_BACKOFF);
         }

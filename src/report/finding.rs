@@ -1,6 +1,7 @@
 //! Defines the [`Finding`], which is one result of `pgoutbox check` or of the checks before a start, and formats findings and
 //! their fixes for a terminal. The output is escaped, so that a name from a database or broker cannot control the terminal.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use serde::Serialize;
@@ -38,6 +39,9 @@ pub struct Finding {
     /// the relay retries, halts or exits.
     #[serde(skip)]
     pub class: FailureClass,
+    /// The [held column](Failure::with_held_column), if the finding follows from a column hold.
+    #[serde(skip)]
+    pub held_column: Option<String>,
 }
 
 /// A fix as data. The backend turns it into instructions for one server.
@@ -82,7 +86,8 @@ impl Finding {
         let rest = message.strip_prefix(&*subject).map(|rest| rest.trim_start_matches([' ', ':']));
         let message = rest.unwrap_or(&message).to_owned();
         let fix = failure.known_fix().map(str::to_owned);
-        Self { fix, class: failure.class(), ..Self::error(subject, message) }
+        let held_column = failure.held_column().map(str::to_owned);
+        Self { fix, held_column, class: failure.class(), ..Self::error(subject, message) }
     }
 
     /// Creates an error from a failure whose message begins with its subject, as in "slot `orders` is gone". The subject is
@@ -105,7 +110,8 @@ impl Finding {
     fn new(severity: Level, subject: impl Into<String>, message: impl Into<String>) -> Self {
         let subject = subject.into();
         let message = message.into();
-        Self { severity, subject, message, fix: None, remedy: None, class: FailureClass::Fixable }
+        let class = FailureClass::Fixable;
+        Self { severity, subject, message, fix: None, remedy: None, class, held_column: None }
     }
 
     #[must_use]
@@ -142,6 +148,19 @@ impl Finding {
             None => failure,
         }
     }
+}
+
+/// Removes the findings that follow from a column hold, apart from the first error about it.
+pub fn drop_consequences_of_holds(findings: &mut Vec<Finding>) {
+    let errors = findings.iter().filter(|finding| finding.severity == Level::Error);
+    let held: HashSet<String> = errors.filter_map(|error| error.held_column.clone()).collect();
+    let mut reported = HashSet::new();
+    findings.retain(|finding| match &finding.held_column {
+        Some(column) if held.contains(column) => {
+            finding.severity == Level::Error && reported.insert(column.clone())
+        }
+        _ => true,
+    });
 }
 
 /// Escapes `fix` for a terminal, and breaks it into lines that are easy to copy.
@@ -243,6 +262,23 @@ mod tests {
         assert_eq!(finding.message, "is gone");
         assert_eq!(finding.to_failure().to_string(), "slot `orders` is gone");
         assert_eq!(finding.to_failure().class(), FailureClass::Definite);
+    }
+
+    #[test]
+    fn a_column_hold_is_reported_once_however_its_findings_are_worded() {
+        let held = |column: &str, text: &str| {
+            let failure = Failure::fixable(text).fix(text).with_held_column(column);
+            Finding::from_failure("columns", &failure)
+        };
+        let mut findings = vec![
+            Finding { severity: Level::Warning, ..held("outbox.key", "a gap") },
+            held("outbox.key", "the hold"),
+            held("outbox.key", "a parked event"),
+            held("outbox.type", "another hold"),
+        ];
+        drop_consequences_of_holds(&mut findings);
+        let messages = Vec::from_iter(findings.iter().map(|finding| finding.message.as_str()));
+        assert_eq!(messages, ["the hold", "another hold"]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub struct ParkedEventSummary {
     /// The name of the operator who skipped the event.
     pub skipped_by: Option<String>,
     pub skip_reason: Option<String>,
-    /// The size of the event's row.
+    /// The size of the event's row, including the values that were too large to store.
     pub bytes: u64,
     /// Whether the failure has the class [`FailureClass::Poison`].
     #[serde(skip_serializing)]

@@ -60,10 +60,10 @@ impl Alerts {
         let (sender, latest) = watch::channel(latest);
         let config = Arc::new(config.clone());
         let mut tasks = JoinSet::new();
-        for receiver in config.alerts.receivers.clone() {
+        for (index, receiver) in config.alerts.receivers.iter().cloned().enumerate() {
             let config = Arc::clone(&config);
-            let metrics = Arc::clone(&metrics);
-            tasks.spawn(receiver::run_delivery_loop(config, receiver, latest.clone(), metrics));
+            let (latest, status) = (latest.clone(), status.clone());
+            tasks.spawn(receiver::run_delivery_loop(config, receiver, index, latest, status));
         }
         tasks.spawn(run_evaluation_loop(rules, status, metrics, sender));
         Self { latest, _tasks: tasks }
@@ -166,12 +166,13 @@ fn record_in_journal(
     journal: &Journal,
 ) {
     let summary = annotations.get("summary").map_or("", String::as_str);
+    let fired = format!("alert {name} fired");
     match severity {
         _ if ends_at.is_some() => {
             journal.log_activity(Tone::Good, format!("alert {name} resolved"));
         }
-        Severity::Critical => journal.log_activity(Tone::Bad, format!("alert {name}: {summary}")),
-        _ => journal.log_activity(Tone::Warning, format!("alert {name}: {summary}")),
+        Severity::Critical => journal.log_with_cause(Tone::Bad, &fired, summary),
+        _ => journal.log_with_cause(Tone::Warning, &fired, summary),
     }
 }
 
@@ -185,7 +186,7 @@ pub async fn send_test(config: &Config) -> Vec<(&ReceiverConfig, Result<(), Fail
             let resolved = Alert { ends_at: Some(Timestamp::now()), ..firing.clone() };
             result = receiver::send(config, receiver, &[&resolved]).await;
         }
-        results.push((receiver, result));
+        results.push((receiver, result.map_err(|error| Failure::transient(error.to_string()))));
     }
     results
 }

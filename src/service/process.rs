@@ -22,7 +22,7 @@ use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{ControlReceiver, ControlRequest};
 use super::standby_schemas;
-use super::status::{ProblemTracker, Reloads, Status};
+use super::status::{FailingReceivers, ProblemTracker, Reloads, Status};
 use crate::admin::validate;
 use crate::config::{Config, ConfigFile, WatchedFile};
 use crate::net::otlp::SpanExport;
@@ -210,6 +210,7 @@ fn start_reporting(
         metrics: Arc::clone(&relay.metrics),
         liveness: relay.liveness.clone(),
         alerts: Arc::default(),
+        failing_receivers: FailingReceivers::default(),
         requests: relay.request_sender(),
         journal: relay.journal.clone(),
         problems: ProblemTracker::default(),

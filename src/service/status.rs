@@ -16,6 +16,7 @@
 //! | `headline` | Summarizes the relay's condition, and how close its retained WAL is to a limit, for the web UI |
 //! | `line`, `lines` | Define one line of a report, whose `Tone` selects its color, and turn a status into such lines |
 //! | `problem` | Ranks the relay's current problems, each with its cause, effect and fix |
+//! | `attention` | Lists what needs attention, including the problems, so that each failure is stated once |
 //! | `source` | Identifies the relay's source, so that a command can check that it has reached the right relay |
 
 mod alert_status;
@@ -30,9 +31,11 @@ mod headline;
 mod line;
 mod lines;
 mod problem;
+mod attention;
 mod source;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -49,9 +52,10 @@ use crate::relay::report::liveness::Liveness;
 use crate::relay::report::state::{RelayStatus, State};
 
 pub use crate::relay::report::journal::Tone;
-pub use alert_status::AlertStatus;
+pub use alert_status::{AlertStatus, FailingReceiver, FailingReceivers};
+pub use attention::{Attention, Consequence, MAX_LISTED_GAPS, Section, list_attention};
 pub use explanation::Explanation;
-pub use gaps::{GapSummary, RankedGaps};
+pub use gaps::RankedGaps;
 pub use headline::{Headline, WalUsage};
 pub use line::StatusLine;
 pub use lines::{ShortView, shard_set_lines, short_status_lines, slot_summary, status_lines};
@@ -80,6 +84,7 @@ pub struct Status {
     pub liveness: Liveness,
     /// The current state of every alert rule.
     pub alerts: Arc<watch::Sender<Vec<AlertStatus>>>,
+    pub failing_receivers: FailingReceivers,
     /// Sends an operator's requests to the relay.
     pub requests: RequestSender,
     /// The relay's recent history, which the web UI shows.
@@ -172,8 +177,10 @@ impl Status {
         // Only a Cassandra relay has a consumer group.
         let is_cassandra = relay.group.is_some();
         let alerts = self.alerts.borrow();
-        let snapshot = StatusSnapshot {
+        let mut snapshot = StatusSnapshot {
             problems: Vec::new(),
+            attention: Vec::new(),
+            failing_receivers: self.failing_receivers.list(),
             name: self.config.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: now.seconds_since(relay.started_at),
@@ -193,11 +200,12 @@ impl Status {
             relay,
             monitor,
         };
-        let mut problems = self.problems.update(&snapshot);
-        for problem in &mut problems {
+        snapshot.problems = self.problems.update(&snapshot);
+        for problem in &mut snapshot.problems {
             problem.link_runbook(&self.config.alerts);
         }
-        StatusSnapshot { problems, ..snapshot }
+        snapshot.attention = list_attention(&snapshot);
+        snapshot
     }
 }
 
@@ -235,8 +243,39 @@ pub struct StatusSnapshot {
     pub reload: ReloadStatus,
     /// The current problems, the most severe first.
     pub problems: Vec<Problem>,
+    /// The problems and whatever else needs attention, with each failure stated once.
+    pub attention: Vec<Attention>,
     /// The alerts that are firing.
     pub alerts: Vec<AlertStatus>,
+    /// The JSON has these as problems.
+    #[serde(skip)]
+    pub failing_receivers: Vec<FailingReceiver>,
+}
+
+impl StatusSnapshot {
+    /// Returns the time of the status on the relay's clock, which may differ from this machine's.
+    fn relay_clock_time(&self) -> Timestamp {
+        let uptime = Duration::try_from_secs_f64(self.uptime_seconds).unwrap_or_default();
+        let uptime_micros = i64::try_from(uptime.as_micros()).unwrap_or_default();
+        Timestamp::from_micros(self.relay.started_at.as_micros().saturating_add(uptime_micros))
+    }
+
+    /// Returns the entries of [`Self::attention`] that belong to `section`.
+    pub fn attention_in(&self, section: Section) -> impl Iterator<Item = &Attention> {
+        self.attention.iter().filter(move |entry| entry.section == section)
+    }
+
+    /// Fills in the problems and what needs attention, as the relay does.
+    #[cfg(test)]
+    fn diagnosed(mut self) -> Self {
+        self.problems = ProblemTracker::default().update(&self);
+        // A fixed time keeps the expected texts stable.
+        for problem in &mut self.problems {
+            problem.since = Timestamp::default();
+        }
+        self.attention = list_attention(&self);
+        self
+    }
 }
 
 /// The body of `/status` for a PostgreSQL source.
@@ -280,6 +319,7 @@ impl Status {
             metrics: Arc::new(Metrics::new("orders", ["events"])?),
             liveness: Liveness::new(),
             alerts: Arc::default(),
+            failing_receivers: FailingReceivers::default(),
             requests: request_sender,
             journal: Journal::default(),
             problems: ProblemTracker::default(),
@@ -348,9 +388,9 @@ mod tests {
                 name: "events".to_owned(),
                 connected: true,
                 blocked: vec![BlockedDestination {
-                    fix: None,
                     destination: Some("a".to_owned()),
                     reason: "no leader".to_owned(),
+                    ..BlockedDestination::default()
                 }],
                 delivered: 7,
                 ..SinkStatus::default()

@@ -17,6 +17,8 @@ pub enum AlertMetric {
     ParkedKeys,
     /// How full `pgoutbox.parked` is. The table has one limit on events and one on bytes, and this is the larger of the two fractions.
     ParkedShare,
+    /// The number of dead events in `pgoutbox.parked`, which no destination has received.
+    DeadEvents,
     /// The number of events that are held in memory because they were rejected, or wait behind a rejected event.
     WaitingEvents,
     /// The time since the oldest unsettled event was committed.
@@ -120,7 +122,7 @@ pub enum Unit {
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
-const METRICS: [(AlertMetric, &str, Unit); 50] = {
+const METRICS: [(AlertMetric, &str, Unit); 51] = {
     use AlertMetric as M;
     [
         (M::WindowEvents, "window_events", Unit::Count),
@@ -130,6 +132,7 @@ const METRICS: [(AlertMetric, &str, Unit); 50] = {
         (M::ParkedBytes, "parked_bytes", Unit::Bytes),
         (M::ParkedKeys, "parked_keys", Unit::Count),
         (M::ParkedShare, "parked_share", Unit::Fraction),
+        (M::DeadEvents, "dead_events", Unit::Count),
         (M::WaitingEvents, "waiting_events", Unit::Count),
         (M::OldestUnacknowledgedSeconds, "oldest_unacknowledged_seconds", Unit::Seconds),
         (M::SlotConfirmedLagBytes, "slot_confirmed_lag_bytes", Unit::Bytes),

@@ -47,7 +47,7 @@ type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u6
 ///
 /// A boolean metric is 0 or 1. For `SlotWalStatus`, 0 is `reserved` and 1 is `extended`.
 #[rustfmt::skip]
-const DEFAULTS: [DefaultRule; 43] = {
+const DEFAULTS: [DefaultRule; 44] = {
     use Bound::{Above, Below};
     use Severity::{Critical, Warning};
     [
@@ -72,6 +72,7 @@ const DEFAULTS: [DefaultRule; 43] = {
         ("PgoutboxPublishErrors", "publish-errors", Warning, M::FailuresPerMinute, Above, 10.0, 0.0, 60),
         ("PgoutboxParked", "parked", Warning, M::ParkedEvents, Above, 0.0, 0.0, 0),
         ("PgoutboxParkingFull", "parking-full", Critical, M::ParkedShare, Above, 0.8, 0.7, 0),
+        ("PgoutboxDeadEvents", "dead-events", Warning, M::DeadEvents, Above, 0.0, 0.0, 15),
         ("PgoutboxWindowFull", "window-full", Critical, M::WindowFull, Above, 0.0, 0.0, 0),
         ("PgoutboxPartitionsChanged", "partitions-changed", Warning, M::PartitionsChanged, Above, 0.0, 0.0, 0),
         ("PgoutboxTopicRecreated", "topic-recreated", Warning, M::TopicsRecreated, Above, 0.0, 0.0, 0),

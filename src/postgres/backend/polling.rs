@@ -55,8 +55,16 @@ impl Postgres {
         }
         let (start, repeated_from) = start_positions(&session, &owner, action).await?;
         // `storage` tells the core whether it can park and what is parked already. `store` runs the core's store jobs.
-        let (storage, store, resender) =
-            self.open_store(config, &session, &owner, repeated_from, session_start).await?;
+        let (storage, store, resender) = self
+            .open_store(
+                config,
+                &session,
+                &owner,
+                repeated_from,
+                session_start,
+                context.journal.clone(),
+            )
+            .await?;
 
         // If a slot is streamed afterwards, it may repeat these events. The poller records their hashes to recognize them.
         let is_followed_by_stream = mode == SourceMode::Wal || action == SessionAction::Backfill;

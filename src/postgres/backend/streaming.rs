@@ -222,7 +222,15 @@ impl Postgres {
         // `storage` tells the core whether it can park events, and `store` is the worker that runs its jobs.
         let (storage, store, resender) = match &owned_state {
             Some((owner, ..)) => {
-                self.open_store(config, &session, owner, confirmed.lsn(), session_start).await?
+                self.open_store(
+                    config,
+                    &session,
+                    owner,
+                    confirmed.lsn(),
+                    session_start,
+                    context.journal.clone(),
+                )
+                .await?
             }
             None if format == StateFormat::V0 => {
                 (Storage::Unavailable(StateFormat::migration_needed()), None, None)

@@ -10,16 +10,16 @@ use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, ColumnHistory, Table};
-use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
+use crate::relay::report::state::ReportedFailure;
 
 /// The differences between the configuration and the tables' columns. Each comes with the name of its table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ColumnReport {
     /// The columns that are gone or ambiguous, so that their table's events wait.
-    pub holds: Vec<(String, Advice)>,
+    pub holds: Vec<(String, ReportedFailure)>,
     /// The configured names whose columns the relay follows under another name.
-    pub outdated_names: Vec<(String, Advice)>,
+    pub outdated_names: Vec<(String, ReportedFailure)>,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ fn once_per_pattern(
     catalog: &Catalog,
     source: &PostgresConfig,
     problems_of: fn(&Table) -> Vec<Failure>,
-) -> Vec<(String, Advice)> {
+) -> Vec<(String, ReportedFailure)> {
     let mut problems = Vec::new();
     let mut reported_entries: Vec<&TableConfig> = Vec::new();
     for table in catalog.tables.values() {
@@ -76,8 +76,7 @@ fn once_per_pattern(
             continue;
         }
         for problem in problems_of(table) {
-            let fix = problem.known_fix().unwrap_or_default().to_owned();
-            problems.push((table.name.to_string(), Advice { cause: problem.to_string(), fix }));
+            problems.push((table.name.to_string(), ReportedFailure::of(&problem)));
             reported_entries.push(entry);
         }
     }

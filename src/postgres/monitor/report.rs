@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backfill::BackfillProgress;
 use super::columns::ColumnReport;
+use super::silence::Silence;
 use crate::postgres::client::ManagedServer;
 use crate::postgres::jobs::resend::{IncompleteStatus, OpenResend};
 use crate::postgres::jobs::schedule::ScheduleStatus;
@@ -20,6 +21,7 @@ use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::state::{Origin, ReportedFailure};
 use crate::report::finding::Remedy;
 use crate::report::lag::LagReport;
 
@@ -30,6 +32,11 @@ pub struct SlotReport {
     /// The part of the report that every backend provides, including the reason if the sample failed.
     #[serde(flatten)]
     pub lag: LagReport,
+    /// Whether the lag in seconds is only a lower bound, because that WAL predates the samples.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_lag_lower_bound: bool,
+    #[serde(skip)]
+    pub silence: Option<Silence>,
     /// The server's WAL position (`pg_current_wal_lsn()`).
     pub wal_position: Lsn,
     /// The smoothed growth rate of the WAL. `None` before the second sample.
@@ -127,17 +134,31 @@ pub struct SlotReport {
     pub forecast_omissions: Vec<String>,
     /// One line for each danger to the slot or the server, with its fix.
     pub warnings: Vec<String>,
+    /// The same dangers in structured form.
+    #[serde(skip)]
+    pub dangers: Vec<ReportedFailure>,
     /// The managed service that hosts the server, such as Amazon RDS, if any.
     #[serde(skip)]
     pub managed: Option<ManagedServer>,
 }
 
 impl SlotReport {
-    /// Returns the conditions that currently endanger the slot or the server.
-    pub(super) fn dangers(&self) -> impl Iterator<Item = Danger> {
-        [self.synchronous_standby_danger(), self.wal_status_danger(), self.unlimited_wal_danger()]
-            .into_iter()
-            .flatten()
+    /// Adds a warning for each condition that currently endangers the slot or the server.
+    pub(super) fn warn_of_dangers(&mut self) {
+        for (origin, danger) in [
+            (Origin::SynchronousStandby, self.synchronous_standby_danger()),
+            (Origin::WalStatus, self.wal_status_danger()),
+            (Origin::Other, self.unlimited_wal_danger()),
+        ] {
+            let Some(danger) = danger else { continue };
+            let fix = danger.remedy.render(self.managed.as_ref());
+            self.add_warning(origin, danger.to_string(), fix);
+        }
+    }
+
+    pub fn add_warning(&mut self, origin: Origin, error: String, fix: String) {
+        self.warnings.push(format!("{error}; fix: {fix}"));
+        self.dangers.push(ReportedFailure { origin, error, fix: Some(fix) });
     }
 
     /// Returns the problem and its fix for each standby server that a promotion would leave without the slot.

@@ -15,6 +15,7 @@ use super::age::{Age, WalAges};
 use super::exhaustion::{ExhaustionForecaster, VolumeUsage};
 use super::look::{ServerSample, WalFiles};
 use super::report::{SlotReport, SlotStatistics, Walsender};
+use super::silence::Silence;
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -39,6 +40,7 @@ pub(super) struct Watcher {
     inactive_since: Option<Duration>,
     /// The position that the relay has received, and since when the walsender has been busy without advancing it.
     busy_since: Option<(Lsn, Duration)>,
+    silence: Option<Silence>,
 }
 
 /// The minimum age of the WAL at `position`, according to the modification time of its segment file.
@@ -74,6 +76,7 @@ impl Watcher {
             file_age: None,
             inactive_since: None,
             busy_since: None,
+            silence: None,
             config,
         }
     }
@@ -132,16 +135,17 @@ impl Watcher {
             report.unread_wal_bytes =
                 slot.confirmed_lag_bytes.map(|lag| lag.min(bytes_past_received));
             report.lag.lag_seconds = self.lag_seconds(now, slot, disk, relay);
+            report.is_lag_lower_bound = slot.confirmed_flush_lsn.is_some_and(|confirmed| {
+                matches!(self.wal_ages.age_of(now, confirmed), Age::AtLeast(_))
+            });
         }
+        self.silence = Silence::after_sample(self.silence, &report, relay, Timestamp::now());
+        report.silence = self.silence;
         self.update_busy_time(now, report.walsender.as_mut(), relay.received.lsn());
 
         report.missing = [missing.metrics, missing.forecast.clone()].concat();
         report.forecast_omissions = missing.forecast;
-        // A danger is a condition that threatens the slot or the server. `managed` is the hosting service, such as RDS.
-        report.warnings = report
-            .dangers()
-            .map(|danger| danger.describe_with_fix(report.managed.as_ref()))
-            .collect();
+        report.warn_of_dangers();
         report
     }
 

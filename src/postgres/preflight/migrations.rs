@@ -67,7 +67,7 @@ pub(super) async fn check_parked_events(
     let shapes = shapes.into_iter().filter(|shape| !is_table_held(shape));
     let holds = shapes.filter_map(|shape| shape.bindings.hold);
     let failures = holds.map(|hold| {
-        Failure::fixable(format!("a parked event holds its table: {}", hold.message)).fix(hold.fix)
+        hold.explain(Failure::fixable(format!("a parked event holds its table: {}", hold.message)))
     });
     failures.map(|failure| Finding::from_failure(COLUMNS_SUBJECT, &failure)).collect()
 }

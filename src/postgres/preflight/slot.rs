@@ -149,7 +149,9 @@ pub async fn decide_start(
 }
 
 /// Converts a gap into a finding, which is a warning only if an operator must act.
-pub fn gap_finding(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Finding {
+pub fn gap_finding(slot: &str, gap: TableGap) -> Finding {
+    let TableGap { table, rows, reason, fix, failure } = gap;
+    let held_column = failure.as_ref().and_then(|it| it.origin.held_column()).map(str::to_owned);
     let rows = rows.map_or("an unknown number of unpublished rows".to_owned(), |rows| {
         counted(rows, "unpublished row")
     });
@@ -158,7 +160,7 @@ pub fn gap_finding(slot: &str, TableGap { table, rows, reason, fix }: TableGap) 
         None => (format!("slot `{slot}`"), reason),
     };
     match fix {
-        Some(fix) => Finding::warning(subject, message).fix(fix),
+        Some(fix) => Finding { held_column, ..Finding::warning(subject, message).fix(fix) },
         None => Finding::ok(subject, format!("{message}; the relay does this automatically")),
     }
 }

@@ -109,7 +109,7 @@ fn required_columns(
     purpose: PreflightPurpose,
 ) -> Result<Vec<String>, Failure> {
     if let Some(hold) = shape.bindings.hold.as_ref().filter(|hold| hold.may_be_typo) {
-        router.check_columns(shape).map_err(|error| Failure::from(error).fix(hold.fix.clone()))?;
+        router.check_columns(shape).map_err(|error| hold.explain(Failure::from(error)))?;
     }
     // `Preflight::check_columns` reports any other hold. It must not prevent a start, because older rows can still be delivered.
     if shape.columns.is_empty() || shape.bindings.hold.is_some() {

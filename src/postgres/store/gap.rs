@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::relay::report::state::ReportedFailure;
+
 /// A table whose unprocessed rows wait for a backfill or an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -13,4 +15,7 @@ pub struct TableGap {
     pub reason: String,
     /// What the operator must run; `None` if the relay repairs the gap automatically.
     pub fix: Option<String>,
+    /// The failure that keeps the table from being read, if `reason` ends with one.
+    #[serde(skip)]
+    pub failure: Option<ReportedFailure>,
 }

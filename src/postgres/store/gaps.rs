@@ -16,6 +16,7 @@ use crate::postgres::store::gap::TableGap;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::{CHECK, INIT, RECOVER};
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::state::ReportedFailure;
 
 const MAX_COUNTED_ROWS: u64 = 100_000;
 /// After this time, the remaining tables are reported without a count.
@@ -52,9 +53,11 @@ impl State {
                 None
             };
 
-            let (reason, fix) = self.explain_pin(source, catalog, table, pin, role);
             if rows != Some(0) {
-                gaps.push(TableGap { table: Some(table.name.to_string()), rows, reason, fix });
+                gaps.push(TableGap {
+                    rows,
+                    ..self.describe_gap(source, catalog, table, pin, role)
+                });
             }
         }
         gaps
@@ -99,9 +102,24 @@ impl State {
         pin: &Pin,
         role: &str,
     ) -> (String, Option<String>) {
+        let TableGap { reason, fix, .. } = self.describe_gap(source, catalog, table, pin, role);
+        (reason, fix)
+    }
+
+    /// Describes the gap of a pinned table, without counting its rows.
+    fn describe_gap(
+        &self,
+        source: &PostgresConfig,
+        catalog: &Catalog,
+        table: &Table,
+        pin: &Pin,
+        role: &str,
+    ) -> TableGap {
+        let gap = TableGap { table: Some(table.name.to_string()), ..TableGap::default() };
         let explain = |obstacle: BackfillObstacle| obstacle.explain(source, table, role);
-        let read_error = pin.error.clone();
-        let (reason, problem) = match self.plan_for(source, catalog, table) {
+        let read_error =
+            pin.error.clone().map(|(error, fix)| ReportedFailure::new(error, Some(fix)));
+        let (mut reason, failure) = match self.plan_for(source, catalog, table) {
             TablePlan::Current | TablePlan::Poll | TablePlan::Survey | TablePlan::Backfill(_) => {
                 // A polling relay plans to read even an unreadable table. The cause explains more than the error of that read.
                 let unreadable = BackfillObstacle::of_unreadable(table).map(explain);
@@ -120,13 +138,17 @@ impl State {
             ),
             TablePlan::HoldRenamed { .. } | TablePlan::Unconfigured => {
                 let (reason, fix) = self.explain_unconfigured(table);
-                return (reason, Some(fix));
+                return TableGap { reason, fix: Some(fix), ..gap };
             }
         };
-        match problem {
-            Some((message, fix)) => (format!("{reason}; {message}"), Some(fix)),
-            None => (reason, None),
+        if let Some(predecessor) = pin.predecessor.and_then(|oid| catalog.get(oid)) {
+            reason += &format!("; it waits for `{}`, which it has replaced", predecessor.name);
         }
+        if let Some(failure) = &failure {
+            reason += &format!("; {}", failure.error);
+        }
+        let fix = failure.as_ref().and_then(|failure| failure.fix.clone());
+        TableGap { reason, fix, failure, ..gap }
     }
 
     /// Returns the reason and the fix for the gap of a table that the relay no longer reads.
@@ -150,8 +172,8 @@ impl State {
 
 impl BackfillObstacle {
     /// Returns the message and the fix for this obstacle of `table`.
-    fn explain(&self, source: &PostgresConfig, table: &Table, role: &str) -> (String, String) {
-        match self {
+    fn explain(&self, source: &PostgresConfig, table: &Table, role: &str) -> ReportedFailure {
+        let (error, fix) = match self {
             Self::Unpublished => {
                 let fix = match source.mode {
                     SourceMode::Wal => format!("`{INIT}`"),
@@ -170,7 +192,7 @@ impl BackfillObstacle {
             }
             Self::Columns(failure) => {
                 let fix = failure.known_fix().map_or_else(|| format!("`{CHECK}`"), str::to_owned);
-                (failure.to_string(), fix)
+                return ReportedFailure { fix: Some(fix), ..ReportedFailure::of(failure) };
             }
             Self::OriginFilter => (
                 "a backfill cannot apply `origin: none`".to_owned(),
@@ -180,6 +202,7 @@ impl BackfillObstacle {
                 "it has no identity or serial column".to_owned(),
                 format!("`{RECOVER}` sends these rows, but not in order"),
             ),
-        }
+        };
+        ReportedFailure::new(error, Some(fix))
     }
 }

@@ -199,7 +199,7 @@ impl Parker {
             && queues.replay.is_complete()
             && queues.held_count() > 0
             && !queues.store.is_full()
-            && queues.halted_state().is_none()
+            && !queues.has_halting_events()
     }
 
     /// Whether the store has a job running, delivered rows to remove, or held events to take. A stop waits for all of these.

@@ -76,6 +76,7 @@ pub use self::capacity::LoadCapacity;
 use self::catch_up::CatchUpObserver;
 use self::copies::StoredCopy;
 use self::groups::FailureGroups;
+pub use self::report::HeldFor;
 // `waiting_behind_failure` builds the failure that is shown for an event that only waits behind a rejected one.
 pub use self::groups::{Cause, GroupId, waiting_behind_failure};
 pub use self::held::HeldEvent;

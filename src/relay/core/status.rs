@@ -2,24 +2,25 @@
 //! detailed *status* for `/status`. This module only reads the core's parts.
 //!
 //! A *halting* event is an undeliverable event that stays in memory instead of being parked, as the route setting
-//! `refused: halt` demands. It holds back the confirmed position. `halted_events` lists such events, and `halted_state`
-//! returns the state that they cause.
+//! `refused: halt` demands. It holds back the confirmed position.
 
 use tracing::debug;
 
 use super::context::Context;
 use super::dispatch::SinkDispatcher;
 use super::parking::Parker;
+use super::queues::HeldFor;
 use super::shutdown::Drain;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::pause::PausedSink;
 use crate::relay::report::snapshot::SessionSnapshot;
 use crate::relay::report::state::{
-    BlockedDestination, OldestUnsettledEvent, PublicationGap, SinkStatus, State, StateError,
-    combine,
+    BlockedDestination, OldestUnsettledEvent, PublicationGap, ReportedFailure, SinkStatus, State,
+    StateError, Statement,
 };
 use crate::relay::source::Health;
+use crate::routing::SinkIndex;
 
 /// The parts of the core that determine the status.
 pub(super) struct StatusView<'a> {
@@ -36,8 +37,42 @@ pub(super) struct StatusView<'a> {
 }
 
 impl StatusView<'_> {
-    /// Collects the states that the source, parking, the sinks and the window imply, and returns the most severe one.
     pub(super) fn state(&self) -> State {
+        let (state, _causes) = self.state_and_causes();
+        state
+    }
+
+    /// Returns the most severe state that applies, with all its causes.
+    fn state_and_causes(&self) -> (State, Vec<Statement>) {
+        let draining = self.draining();
+        if let Some(stopping @ State::Stopping { .. }) = draining {
+            return (stopping, Vec::new());
+        }
+
+        let Stops { halts, blocks } = self.stops();
+        if !halts.is_empty() {
+            return (State::halted_by(&halts), halts);
+        }
+
+        // A blocked state has no field for a fix, so that of a stall becomes part of its reason.
+        let stall = self.health.stall.as_ref().map(ReportedFailure::of);
+        let mut stall_with_fix = stall.clone();
+        if let Some(ReportedFailure { error, fix: Some(fix), .. }) = &mut stall_with_fix {
+            error.push_str(&format!(": {fix}"));
+        }
+        let with_blocks = |stall: Option<ReportedFailure>| {
+            let stall = stall.map(|failure| Statement::new("", failure));
+            Vec::from_iter(stall.into_iter().chain(blocks.iter().cloned()))
+        };
+        let causes = with_blocks(stall);
+        if causes.is_empty() {
+            return (draining.unwrap_or(State::Streaming), causes);
+        }
+        (State::blocked_by(&with_blocks(stall_with_fix)), causes)
+    }
+
+    /// Collects what halts the source, and what parking, the sinks and the window stop.
+    fn stops(&self) -> Stops {
         // A setback is a failure that ended an earlier session at some position in the stream. It may recur there, so the
         // relay counts as halted until a session has read past that position.
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
@@ -47,30 +82,28 @@ impl StatusView<'_> {
         let lost_state = state_error
             .as_ref()
             .filter(|error| stall.is_some() && error.class() == FailureClass::Definite);
-        let halts = [self.source_halt, setback, gap.as_ref(), lost_state].into_iter().flatten();
-        let stall = stall.as_ref().map(|failure| State::Blocked {
-            reason: failure
-                .known_fix()
-                .map_or(failure.to_string(), |fix| format!("{failure}: {fix}")),
-        });
 
-        let session_states =
-            self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
-        combine(
-            session_states
-                .chain(self.halting_events_state())
-                .chain(self.outage())
-                .chain(self.window_stalled()),
-        )
+        let mut stops = Stops::default();
+        for failure in [self.source_halt, setback, gap.as_ref(), lost_state].into_iter().flatten() {
+            stops.halts.push(Statement::new("", ReportedFailure::of(failure)));
+        }
+
+        let queues = self.parker.queues();
+        let halting_events = queues.describe_halting_events(|sink| self.sink_name(sink));
+        if queues.halts_for_operator() {
+            stops.halts.extend(halting_events);
+        } else if !halting_events.is_empty() && !queues.halts_only_paused_sinks() {
+            stops.blocks.extend(halting_events);
+        }
+
+        self.add_total_outage(&mut stops);
+        stops.blocks.extend(self.describe_stalled_window());
+        stops
     }
 
-    /// Returns the state that halting events cause. Those that only wait for a paused sink do not block the relay.
-    fn halting_events_state(&self) -> Option<State> {
-        let queues = self.parker.queues();
-        match queues.halted_state()? {
-            State::Blocked { .. } if queues.halts_only_paused_sinks() => None,
-            state => Some(state),
-        }
+    /// Returns the name of a sink, which is empty for the `None` of an event without a route.
+    fn sink_name(&self, sink: Option<SinkIndex>) -> String {
+        sink.and_then(|sink| self.cx.pipeline.dispatch.sink_name(sink)).unwrap_or_default()
     }
 
     fn pause_status(&self, sink: &SinkDispatcher) -> Option<PausedSink> {
@@ -79,24 +112,37 @@ impl StatusView<'_> {
         Some(status)
     }
 
-    /// Returns the state during a total outage, or `None` if any sink accepts events. It is `Streaming` if every sink is paused.
-    fn outage(&self) -> Option<State> {
+    /// Adds the failure of each sink, unless any sink accepts events.
+    fn add_total_outage(&self, stops: &mut Stops) {
         let dispatch = &self.cx.pipeline.dispatch;
         if !dispatch.is_any_reachable() {
-            return Some(combine(dispatch.sinks().filter_map(SinkDispatcher::state)));
+            for sink in dispatch.sinks() {
+                let Some(failure) = sink.unexpected_outage() else { continue };
+                let reported = ReportedFailure::of_delivery(&sink.name, None, failure);
+                let cause = Statement::new(format!("sink `{}`", sink.name), reported);
+                match failure.class() {
+                    FailureClass::Transient => stops.blocks.push(cause),
+                    _ => stops.halts.push(cause),
+                }
+            }
+            return;
         }
 
         // If the relay has a single sink that could not connect at startup, this is the reason. It stands in for the sink's own
         // state until the sink first reports one.
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
-        let mut reasons = Vec::new();
+        let mut causes = Vec::new();
         for sink in dispatch.sinks() {
             // One sink without a failure is enough to rule out a total outage.
-            let failure = self.parker.why_unavailable(self.cx, sink).or(startup_failure)?;
-            reasons.push(format!("sink `{}`: {failure}", sink.name));
+            let Some(failure) = self.parker.why_unavailable(self.cx, sink).or(startup_failure)
+            else {
+                return;
+            };
+            let intro = if causes.is_empty() { "no destination is accepting events: " } else { "" };
+            let lead = format!("{intro}sink `{}`", sink.name);
+            causes.push(Statement::new(lead, ReportedFailure::of(failure)));
         }
-        let reason = format!("no destination is accepting events: {}", reasons.join("; "));
-        Some(State::Blocked { reason })
+        stops.blocks.extend(causes);
     }
 
     /// Returns the state together with the rest of the status that this session determines.
@@ -114,13 +160,16 @@ impl StatusView<'_> {
         let is_reachable = |index| {
             pipeline.dispatch.sinks().any(|sink| sink.index == index && !sink.is_unreachable())
         };
+        let (state, state_causes) = self.state_and_causes();
         SessionSnapshot {
-            state: self.state(),
+            state,
+            state_causes,
             confirmed,
             received: self.health.server_position.max(confirmed),
             window_events: unsettled as u64,
             window_bytes: pipeline.window().reserved_bytes() as u64,
-            window_full: self.window_stalled().is_some(),
+            window_full: self.is_window_stalled(),
+            window_at_limit: self.parker.is_window_full(self.cx),
             can_deliver: self.can_deliver(),
             blocked_by: self.oldest_unsettled(),
             sinks: pipeline.dispatch.sinks().map(|sink| self.sink_status(sink)).collect(),
@@ -144,7 +193,7 @@ impl StatusView<'_> {
         let is_stopped = self.cx.shutdown.reason().is_some()
             || self.source_halt.is_some()
             || is_stalled_by_stored_state
-            || self.window_stalled().is_some();
+            || self.is_window_stalled();
         !is_stopped && self.cx.pipeline.dispatch.is_any_reachable()
     }
 
@@ -195,42 +244,53 @@ impl StatusView<'_> {
         status
     }
 
-    /// Returns `Blocked` if the window is full of events that can be neither sent nor parked.
-    fn window_stalled(&self) -> Option<State> {
+    /// Whether the window is full of events that can be neither sent nor parked.
+    fn is_window_stalled(&self) -> bool {
         let pipeline = &self.cx.pipeline;
         let queues = self.parker.queues();
         let has_waiting_events = queues.held_count() > 0
             || pipeline.dispatch.paused_sinks().any(|sink| sink.unsettled_count() > 0);
         if !self.parker.is_window_full(self.cx) || !has_waiting_events {
-            return None;
+            return false;
         }
 
         // This is set if the store of parked events is full, or its last write has failed.
         let write_failure = queues.write_failure();
         // While every sink is paused, the events are meant to wait in the source.
         if write_failure.is_none() && pipeline.dispatch.sinks().all(SinkDispatcher::is_paused) {
-            return None;
+            return false;
         }
         // In a total outage, events are parked only so that the slot can release WAL. Parking writes WAL itself, so the parked bytes
         // are then capped at a fraction of the released WAL.
         // `fits_cap` says that all events in memory can be parked within that cap.
         let can_park = write_failure.is_none()
             && self.parker.has_store()
-            && queues.halted_state().is_none()
+            && !queues.has_halting_events()
             && (!self.parker.is_outage(self.cx) || pipeline.pressure.fits_cap);
-        if can_park || pipeline.dispatch.sinks().any(SinkDispatcher::has_deliverable_events) {
-            return None;
+        !can_park && !pipeline.dispatch.sinks().any(SinkDispatcher::has_deliverable_events)
+    }
+
+    /// Says why the window is stalled. Returns nothing if it is not.
+    fn describe_stalled_window(&self) -> Vec<Statement> {
+        if !self.is_window_stalled() {
+            return Vec::new();
         }
 
-        let why = write_failure
-            .map_or_else(String::new, |why| format!("; cannot park more events: {why}"));
-        let blocker = self.oldest_unsettled().map_or_else(String::new, |event| {
-            let reason = event.reason.map_or_else(String::new, |reason| format!(", {reason}"));
-            format!(": delivery is blocked by event `{}`{reason}", event.event)
+        let mut window =
+            Statement::new("the window is full of events that cannot be delivered", None);
+        if let Some(event) = self.oldest_unsettled() {
+            window.lead += &format!(": delivery is blocked by event `{}`", event.event);
+            let wait = match event.failure {
+                Some(_) => event.describe_other_failed_event(),
+                None => event.reason,
+            };
+            window.lead.extend(wait.map(|wait| format!(", {wait}")));
+            window.failure = event.failure;
+        }
+        let write_failure = self.parker.queues().write_failure().map(|error| {
+            Statement::new("cannot park more events", ReportedFailure::new(error, /* fix */ None))
         });
-        Some(State::Blocked {
-            reason: format!("the window is full of events that cannot be delivered{blocker}{why}"),
-        })
+        [window].into_iter().chain(write_failure).collect()
     }
 
     /// Describes the event that holds back the confirmed position. A sink has it, or else it is held in memory.
@@ -242,13 +302,29 @@ impl StatusView<'_> {
         {
             return Some(event);
         }
-        let (event, sink, reason) = self.parker.queues().find_held(sequence_number)?;
-        Some(OldestUnsettledEvent {
-            event: event.id.clone(),
-            sink: sink.and_then(|sink| dispatch.sink_name(sink)).unwrap_or_default(),
-            destination: event.destination.clone(),
-            committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
-            reason: Some(reason),
+        let (held, sink, held_for) = self.parker.queues().find_held(sequence_number)?;
+        let event = OldestUnsettledEvent {
+            event: held.id.clone(),
+            sink: self.sink_name(sink),
+            destination: held.destination.clone(),
+            committed_at: Timestamp::from_micros(held.transaction.commit_time_micros),
+            ..OldestUnsettledEvent::default()
+        };
+        Some(match held_for {
+            HeldFor::Failure { event: failed_event, destination, failure } => {
+                let failure = ReportedFailure::of_delivery(&event.sink, Some(destination), failure);
+                event.with_failure(failed_event, failure)
+            }
+            HeldFor::Wait(reason) => OldestUnsettledEvent { reason: Some(reason), ..event },
         })
     }
+}
+
+/// The conditions that stop delivery.
+#[derive(Default)]
+struct Stops {
+    /// Those that need an operator.
+    halts: Vec<Statement>,
+    /// Those that can end without one.
+    blocks: Vec<Statement>,
 }

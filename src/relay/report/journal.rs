@@ -56,6 +56,10 @@ pub struct ActivityEntry {
     pub at: Timestamp,
     pub tone: Tone,
     pub text: String,
+    /// The text without the cause that it quotes, if it quotes one. The web UI shows this while it
+    /// states that cause as a current problem.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub brief: Option<String>,
 }
 
 /// The delivery statistics of one destination or a whole sink. They are kept only while the web UI is open.
@@ -172,14 +176,18 @@ impl Journal {
 
     /// Appends an entry to the activity log.
     pub fn log_activity(&self, tone: Tone, text: impl Into<String>) {
-        let number = self.take_number();
-        let at = Timestamp::now();
-        let text = truncate_text(text.into());
-        push_bounded(
-            &self.0.activity,
-            ActivityEntry { number, at, tone, text },
-            MAX_ACTIVITY_ENTRIES,
-        );
+        self.append(ActivityEntry::now(tone, text.into()));
+    }
+
+    /// Appends an entry that says what has happened, and then why.
+    pub fn log_with_cause(&self, tone: Tone, brief: &str, cause: &str) {
+        let entry = ActivityEntry::now(tone, format!("{brief}: {cause}"));
+        self.append(ActivityEntry { brief: Some(brief.to_owned()), ..entry });
+    }
+
+    fn append(&self, entry: ActivityEntry) {
+        let entry = ActivityEntry { number: self.take_number(), ..entry };
+        push_bounded(&self.0.activity, entry, MAX_ACTIVITY_ENTRIES);
     }
 
     /// Returns the log entries with a sequence number above `number`, oldest first.
@@ -257,10 +265,9 @@ impl Journal {
 }
 
 impl ActivityEntry {
-    /// Creates an entry with the current time for [`Traffic::last_error`]. It is not added to the log, so it has no sequence
-    /// number.
+    /// Creates an entry with the current time. It has no sequence number unless it is logged.
     pub fn now(tone: Tone, text: String) -> Self {
-        Self { number: 0, at: Timestamp::now(), tone, text: truncate_text(text) }
+        Self { number: 0, at: Timestamp::now(), tone, text: truncate_text(text), brief: None }
     }
 }
 

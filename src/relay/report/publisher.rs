@@ -9,7 +9,7 @@ use tracing::info;
 use super::journal::{Journal, Tone};
 use super::state::{LastError, RelayStatus, SinkStatus, State};
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::PAUSED_CODE;
+use crate::relay::pause::{PAUSED_CODE, PausedSink};
 
 /// The only writer of a relay's status.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Publisher {
     }
 
     pub fn set_state(&self, state: State) {
-        self.update(|status| status.state = state);
+        self.update(|status| status.set_state(state, Vec::new()));
     }
 
     /// Applies `change` to the status, logs what has changed, and maintains `state_since` and `last_error`.
@@ -46,7 +46,9 @@ impl Publisher {
         self.status.send_modify(|status| {
             let old_state = status.state.clone();
             let old_sinks = status.sinks.clone();
+            let old_pauses = status.paused.clone();
             change(status);
+            self.log_pause_changes(&old_pauses, &status.paused);
             self.log_connection_changes(&old_sinks, &status.sinks);
             record_sink_error(&old_sinks, status);
             if status.state == old_state {
@@ -57,19 +59,20 @@ impl Publisher {
             let reason = status.state.reason().unwrap_or("");
             let reason = reason.to_owned();
             info!(state = name, reason, "state");
+            if name != old_state.name() {
+                status.state_since = Timestamp::now();
+            }
             // The reason changes with every attempt during an outage, so the journal gets only the first one.
             let stays_blocked = matches!(
                 (&old_state, &status.state),
                 (State::Blocked { .. }, State::Blocked { .. })
             );
-            if !stays_blocked {
-                let colon = if reason.is_empty() { "" } else { ": " };
-                self.journal.log_activity(status.state.tone(), format!("{name}{colon}{reason}"));
+            if reason.is_empty() {
+                self.journal.log_activity(status.state.tone(), name);
+            } else if !stays_blocked {
+                self.journal.log_with_cause(status.state.tone(), name, &reason);
             }
 
-            if name != old_state.name() {
-                status.state_since = Timestamp::now();
-            }
             // `Starting` counts, because a relay that reconnects has the failure as its reason.
             let is_trouble = matches!(
                 status.state,
@@ -79,6 +82,17 @@ impl Publisher {
                 status.last_error = Some(LastError { at: Timestamp::now(), reason });
             }
         });
+    }
+
+    /// Adds a journal entry for each pause that has begun or ended.
+    fn log_pause_changes(&self, before: &[PausedSink], now: &[PausedSink]) {
+        let has_sink = |pauses: &[PausedSink], sink: &str| pauses.iter().any(|it| it.sink == sink);
+        for pause in now.iter().filter(|pause| !has_sink(before, &pause.sink)) {
+            self.journal.log_activity(Tone::Warning, pause.describe());
+        }
+        for pause in before.iter().filter(|pause| !has_sink(now, &pause.sink)) {
+            self.journal.log_activity(Tone::Good, format!("sink `{}` has resumed", pause.sink));
+        }
     }
 
     /// Adds a journal entry for each sink that has connected or lost its connection.

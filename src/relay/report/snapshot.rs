@@ -3,7 +3,7 @@
 
 use super::state::{
     BudgetStatus, HaltedEvent, OldestUnsettledEvent, ParkedStatus, PublicationGap, RelayStatus,
-    SinkStatus, State, StateError,
+    SinkStatus, State, StateError, Statement,
 };
 use crate::outbox::Position;
 use crate::relay::pause::PausedSink;
@@ -12,6 +12,8 @@ use crate::relay::pause::PausedSink;
 pub struct SessionSnapshot {
     /// The relay's overall state, such as streaming, blocked or halted.
     pub state: State,
+    /// See [`RelayStatus::state_causes`].
+    pub state_causes: Vec<Statement>,
     /// The position that was last confirmed to the source.
     pub confirmed: Position,
     /// The newest position that the source has reported.
@@ -22,6 +24,8 @@ pub struct SessionSnapshot {
     pub window_bytes: u64,
     /// Whether reading has stopped, because the window is full of events that can be neither sent nor parked.
     pub window_full: bool,
+    /// See [`RelayStatus::window_at_limit`].
+    pub window_at_limit: bool,
     /// Whether a new event would be read and sent, even if others are blocked or halted.
     pub can_deliver: bool,
     /// The oldest unsettled event, which holds back the confirmed position.
@@ -43,12 +47,13 @@ pub struct SessionSnapshot {
 impl SessionSnapshot {
     pub fn apply_to(self, status: &mut RelayStatus) {
         status.oldest_unacknowledged = self.blocked_by.as_ref().map(|event| event.committed_at);
-        status.state = self.state;
+        status.set_state(self.state, self.state_causes);
         status.confirmed = self.confirmed;
         status.received = self.received;
         status.window_events = self.window_events;
         status.window_bytes = self.window_bytes;
         status.window_full = self.window_full;
+        status.window_at_limit = self.window_at_limit;
         status.can_deliver = self.can_deliver;
         status.blocked_by = self.blocked_by;
         status.sinks = self.sinks;

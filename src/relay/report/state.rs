@@ -1,16 +1,18 @@
 //! Defines the state and the status of a relay, as operators see them.
 //!
-//! Several conditions can hold at once, such as a blocked sink, an event that halts the relay, and a requested stop.
-//! [`combine`] reduces them to one [`State`]. The relay publishes it in a [`RelayStatus`], on a watch channel, for the
-//! HTTP endpoint, the slot's monitor and the alerts.
+//! Several conditions can hold at once, such as a blocked sink, an event that halts the relay, and
+//! a requested stop. The core reduces them to one [`State`]. The relay publishes it in a
+//! [`RelayStatus`], on a watch channel, for the HTTP endpoint, the slot's monitor and the alerts.
 //!
 //! An *obstacle* is a destination that rejects events for one reason. With the route setting `refused: halt`, a rejected
 //! event stays unsettled instead of being parked, and so holds back the confirmed position.
 //!
 //! - `budget` describes the effect of `wal_budget`, the slot lag above which waiting events are parked to free the WAL.
+//! - `failure` identifies the failures, which several parts of the status can share.
 //! - `parked` describes the held and parked events and their obstacles.
 
 mod budget;
+mod failure;
 mod parked;
 
 use serde::{Deserialize, Serialize};
@@ -20,9 +22,11 @@ use crate::outbox::Position;
 use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::pause::PausedSink;
+use crate::relay::parked::{grouping_code, outlasts_outage};
+use crate::relay::pause::{PAUSED_CODE, PausedSink};
 
 pub use budget::{BudgetState, BudgetStatus};
+pub use failure::{Origin, ReportedFailure, StatedFailures, Statement, join_fixes};
 pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
 
 /// The state of one relay.
@@ -55,7 +59,7 @@ impl Default for State {
 }
 
 impl State {
-    /// The names of all states, from the lowest rank to the highest. If several states apply, the highest is shown.
+    /// The names of all states.
     pub const NAMES: [&'static str; 6] =
         ["streaming", "starting", "standby", "blocked", "halted", "stopping"];
 
@@ -63,6 +67,19 @@ impl State {
     pub fn halted(failure: &Failure) -> Self {
         let fix = failure.known_fix().map(str::to_owned);
         Self::Halted { reason: failure.to_string(), fix }
+    }
+
+    /// Returns the `Halted` state whose reason and fix state each failure of `causes` once.
+    pub fn halted_by(causes: &[Statement]) -> Self {
+        let mut stated = StatedFailures::default();
+        let reason = stated.describe(causes).join("; ");
+        let fix = join_fixes(stated.as_slice().iter().filter_map(|failure| failure.fix.clone()));
+        Self::Halted { reason, fix }
+    }
+
+    /// Returns the `Blocked` state whose reason states each failure of `causes` once.
+    pub fn blocked_by(causes: &[Statement]) -> Self {
+        Self::Blocked { reason: StatedFailures::default().describe(causes).join("; ") }
     }
 
     /// Returns the name that metrics, logs and `/status` use.
@@ -102,44 +119,6 @@ impl State {
             Self::Streaming => None,
         }
     }
-
-    /// Returns the state's index in [`Self::NAMES`].
-    fn rank(&self) -> usize {
-        Self::NAMES.iter().position(|name| *name == self.name()).unwrap_or_default()
-    }
-
-    /// Returns the state with the higher rank. Two `Blocked` or two `Halted` states become one with both reasons.
-    fn merge(self, other: Self) -> Self {
-        match (self, other) {
-            (Self::Blocked { reason: one }, Self::Blocked { reason: other }) => {
-                Self::Blocked { reason: join_distinct(one, &other) }
-            }
-            (Self::Halted { reason: one, fix }, Self::Halted { reason: other, fix: other_fix }) => {
-                let fix = match (fix, other_fix) {
-                    (Some(one), Some(other)) => Some(join_distinct(one, &other)),
-                    (one, other) => one.or(other),
-                };
-                Self::Halted { reason: join_distinct(one, &other), fix }
-            }
-            (one, other) if other.rank() > one.rank() => other,
-            (one, _) => one,
-        }
-    }
-}
-
-/// Returns the highest-ranking of `states`, with all its reasons. Without any state, the relay is streaming.
-pub fn combine(states: impl IntoIterator<Item = State>) -> State {
-    states.into_iter().fold(State::Streaming, State::merge)
-}
-
-/// Appends `other` to a list that is separated by semicolons, unless the list already has it.
-fn join_distinct(mut list: String, other: &str) -> String {
-    // Two destinations can be blocked by one cause; it is named once.
-    if !list.split("; ").any(|reason| reason == other) {
-        list.push_str("; ");
-        list.push_str(other);
-    }
-    list
 }
 
 /// What a relay reports about itself. It is serialized directly into the JSON of `/status`.
@@ -148,6 +127,9 @@ fn join_distinct(mut list: String, other: &str) -> String {
 pub struct RelayStatus {
     #[serde(flatten)]
     pub state: State,
+    /// The parts of the state's reason. It is empty if that reason has no known parts.
+    #[serde(skip)]
+    pub state_causes: Vec<Statement>,
     pub state_since: Timestamp,
     /// The slot's name. It is `None` without a slot, and until a temporary slot has been named.
     pub slot: Option<String>,
@@ -166,6 +148,10 @@ pub struct RelayStatus {
     /// Whether the window is full of events that cannot be delivered, so that nothing is read until `blocked_by` is
     /// settled. It is false if the window is full while events flow.
     pub window_full: bool,
+    /// Whether the window has no room, for any reason. More events than the relay counts may then
+    /// wait in the source.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub window_at_limit: bool,
     /// Whether a new event would be read and sent, even if others are blocked or halted.
     #[serde(skip)]
     pub can_deliver: bool,
@@ -214,6 +200,12 @@ pub struct StaleSchemas {
 }
 
 impl RelayStatus {
+    /// Sets the state together with the [parts of its reason](Self::state_causes).
+    pub fn set_state(&mut self, state: State, causes: Vec<Statement>) {
+        self.state = state;
+        self.state_causes = causes;
+    }
+
     /// WAL bytes that the slot still keeps for this relay, as far as it has heard from the server.
     pub const fn confirmed_lag_bytes(&self) -> u64 {
         self.received.distance_from(self.confirmed)
@@ -249,6 +241,26 @@ impl RelayStatus {
     /// Whether an operator has paused the sink with this name.
     pub fn is_paused(&self, sink: &str) -> bool {
         self.paused.iter().any(|paused| paused.sink == sink)
+    }
+
+    /// Whether the obstacle's events wait only for the pause or the outage of their whole sink.
+    pub fn waits_for_stopped_sink(&self, obstacle: &ObstacleStatus) -> bool {
+        let waits_for_pause = obstacle.code == PAUSED_CODE && self.is_paused(&obstacle.sink);
+        waits_for_pause || (!obstacle.outlasts_outage && self.outage_of(&obstacle.sink).is_some())
+    }
+
+    /// Returns the obstacles that have a persisting failure of their own, oldest first.
+    pub fn failing_obstacles(&self) -> impl Iterator<Item = &ObstacleStatus> {
+        let obstacles = self.parked.obstacles.iter();
+        obstacles.filter(|it| !it.catching_up && !self.waits_for_stopped_sink(it))
+    }
+
+    /// Whether `error` is still the reason of the state, of an obstacle or of a blocked destination.
+    pub fn is_current_error(&self, error: &str) -> bool {
+        let mut blocked = self.sinks.iter().flat_map(|sink| &sink.blocked);
+        self.state.reason() == Some(error)
+            || self.failing_obstacles().any(|obstacle| obstacle.reason == error)
+            || blocked.any(|destination| destination.reason == error)
     }
 
     pub fn is_every_sink_paused(&self) -> bool {
@@ -290,6 +302,7 @@ impl RelayStatus {
     /// Resets the fields that would be misleading after a session has ended, because only a running session updates them.
     pub fn clear_session(&mut self) {
         self.window_full = false;
+        self.window_at_limit = false;
         self.state_error = None;
         self.wal_budget = None;
         self.can_deliver = false;
@@ -297,6 +310,8 @@ impl RelayStatus {
         self.parked.retry_failure = None;
         if let Some(event) = &mut self.blocked_by {
             event.reason = Some("the relay is not reading".to_owned());
+            event.failed_event = None;
+            event.failure = None;
         }
 
         // A standby reports no waiting events, because the active instance delivers them.
@@ -344,6 +359,31 @@ pub struct OldestUnsettledEvent {
     pub committed_at: Timestamp,
     /// Why the event is not settled, or `None` if it is simply queued or in flight.
     pub reason: Option<String>,
+    /// If `reason` quotes a failure, this is the ID of the event for which that was first seen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_event: Option<String>,
+    /// The failure that `reason` quotes.
+    #[serde(skip)]
+    pub failure: Option<ReportedFailure>,
+}
+
+impl OldestUnsettledEvent {
+    /// Makes `failure`, which was first seen for `failed_event`, the reason why this event waits.
+    #[must_use]
+    pub fn with_failure(mut self, failed_event: &str, failure: ReportedFailure) -> Self {
+        self.failed_event = Some(failed_event.to_owned());
+        self.reason = Some(match self.describe_other_failed_event() {
+            Some(wait) => format!("{wait}: {}", failure.error),
+            None => failure.error.clone(),
+        });
+        Self { failure: Some(failure), ..self }
+    }
+
+    /// Says that the event waits on the failure of another one, if it does.
+    pub fn describe_other_failed_event(&self) -> Option<String> {
+        let other = self.failed_event.as_ref().filter(|failed| **failed != self.event)?;
+        Some(format!("waiting on the failure first seen for event `{other}`"))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -377,13 +417,19 @@ pub struct SinkStatus {
     pub throttled: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct BlockedDestination {
     /// This is `None` if the whole sink is blocked.
     pub destination: Option<String>,
     pub reason: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
+    /// See [`ObstacleStatus::code`].
+    #[serde(skip)]
+    pub code: String,
+    /// See [`ObstacleStatus::outlasts_outage`].
+    #[serde(skip)]
+    pub outlasts_outage: bool,
 }
 
 impl BlockedDestination {
@@ -392,7 +438,15 @@ impl BlockedDestination {
             destination,
             reason: failure.to_string(),
             fix: failure.known_fix().map(str::to_owned),
+            code: grouping_code(failure),
+            outlasts_outage: outlasts_outage(failure),
         }
+    }
+
+    /// Returns the failure of this entry, which belongs to `sink`.
+    pub fn failure(&self, sink: &str) -> ReportedFailure {
+        let failure = ReportedFailure::new(&self.reason, self.fix.clone());
+        failure.with_destination(sink, self.destination.as_deref(), &self.code)
     }
 }
 
@@ -458,34 +512,16 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_ranking_state_wins_in_any_order() {
-        let by_rank = [
-            State::Streaming,
-            State::default(),
-            standby(),
-            blocked("topic `a`"),
-            halted("event `1`", None),
-            stopping(),
-        ];
-        for (index, higher) in by_rank.iter().enumerate() {
-            for lower in &by_rank[..index] {
-                assert_eq!(&combine([lower.clone(), higher.clone()]), higher);
-                assert_eq!(&combine([higher.clone(), lower.clone()]), higher);
-            }
-        }
-    }
-
-    #[test]
-    fn nothing_to_report_is_streaming() {
-        assert_eq!(combine([]), State::Streaming);
-    }
-
-    #[test]
-    fn a_combined_state_lists_each_reason_once() {
-        let states = [blocked("topic `a`"), blocked("topic `b`"), blocked("topic `a`")];
-        assert_eq!(combine(states), blocked("topic `a`; topic `b`"));
-        let states = [halted("event `1`", None), halted("no grant", Some("GRANT …"))];
-        assert_eq!(combine(states), halted("event `1`; no grant", Some("GRANT …")));
+    fn a_state_names_each_failure_once() {
+        let cause = |event: &str, topic, error: &str| {
+            let failure = Failure::fixable(error).fix(format!("create `{topic}`"));
+            Statement::new(event, ReportedFailure::of_delivery("events", Some(topic), &failure))
+        };
+        let causes =
+            [cause("1", "a", "no `a`"), cause("2", "b", "no `b`"), cause("3", "a", "still no `a`")];
+        let reason = "1: no `a`; 2: no `b`; 3";
+        assert_eq!(State::blocked_by(&causes), blocked(reason));
+        assert_eq!(State::halted_by(&causes), halted(reason, Some("create `a`; create `b`")));
     }
 
     #[test]

@@ -17,8 +17,8 @@ use crate::config::{Config, ReceiverConfig, ReceiverKind};
 use crate::net::http_client::Peer;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
-use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
+use crate::service::status::{FailingReceiver, Status};
 
 /// The latest state of every alert that has fired. Unlike a queue, it does not grow while a receiver is unavailable.
 /// Such a receiver later gets the current states, and misses the transitions in between.
@@ -33,14 +33,26 @@ const RETRY_BACKOFF: BackoffPolicy =
 /// How much of the body of a receiver's error response is shown.
 const MAX_EXCERPT_CHARS: usize = 300;
 
-/// Sends the due alerts to `receiver` until the channel `latest` closes. After a failure it backs off, and then sends
-/// the states that are current by then.
+/// Why a notification has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{failure}{body_excerpt}")]
+pub(super) struct SendError {
+    failure: Failure,
+    /// See [`body_excerpt`]. It is empty without a response.
+    body_excerpt: String,
+}
+
+/// Sends the due alerts to `receiver`, which has this `index` in the configuration, until the
+/// channel `latest` closes. After a failure it backs off, and then sends the states that are
+/// current by then.
 pub(super) async fn run_delivery_loop(
     config: Arc<Config>,
     receiver: ReceiverConfig,
+    index: usize,
     mut latest: watch::Receiver<LatestAlerts>,
-    metrics: Arc<Metrics>,
+    status: Status,
 ) {
+    let Status { metrics, failing_receivers, .. } = status;
     let kind = receiver.kind.name();
     let address = &receiver.address;
     let repeat = config.alerts.repeat;
@@ -53,9 +65,12 @@ pub(super) async fn run_delivery_loop(
         let current = latest.borrow_and_update().clone();
         let due = due_alerts(&current, &sent, is_repeat_due, receiver.kind);
         if !due.is_empty() {
-            if let Err(failure) = send(&config, &receiver, &due).await {
+            if let Err(error) = send(&config, &receiver, &due).await {
                 metrics.alerts.failed.with_label_values(&[kind]).inc();
-                let error = failure.to_string();
+                let name = format!("{kind} at `{address}`");
+                failing_receivers
+                    .insert(index, FailingReceiver { name, error: error.failure.to_string() });
+                let error = error.to_string();
                 if error != last_error {
                     let message = "cannot deliver alerts; retrying";
                     warn!(receiver = kind, address, tries = tries + 1, error, "{message}");
@@ -68,6 +83,7 @@ pub(super) async fn run_delivery_loop(
             metrics.alerts.sent.with_label_values(&[kind]).inc();
             if tries > 0 {
                 info!(receiver = kind, address, "alert delivery has recovered");
+                failing_receivers.remove(index);
                 tries = 0;
                 last_error = String::new();
             }
@@ -122,7 +138,7 @@ pub(super) async fn send(
     config: &Config,
     receiver: &ReceiverConfig,
     alerts: &[&Alert],
-) -> Result<(), Failure> {
+) -> Result<(), SendError> {
     let ReceiverConfig { kind, url, address, credentials, tls } = receiver;
     let now = Timestamp::now();
     let (url, path, body) = match kind {
@@ -135,14 +151,17 @@ pub(super) async fn send(
     };
     let peer = Peer { url, name: kind.name(), credentials: credentials.as_ref(), tls };
     let answer = peer.post_json(path, body.to_string().into()).await;
-    let answer = answer.map_err(|error| Failure::transient("request failed").cause(error))?;
+    let answer = answer.map_err(|error| SendError {
+        failure: Failure::transient("request failed").cause(error),
+        body_excerpt: String::new(),
+    })?;
     let status = answer.status();
     debug!(receiver = kind.name(), address, alerts = alerts.len(), %status, "alerts sent");
     if status.is_success() {
         return Ok(());
     }
-    let code = status.as_u16();
-    Err(Failure::transient(format!("HTTP status {code}{}", body_excerpt(answer.body()))))
+    let failure = Failure::transient(format!("HTTP status {}", status.as_u16()));
+    Err(SendError { failure, body_excerpt: body_excerpt(answer.body()) })
 }
 
 /// Returns `: ` and the start of a response body on one line, to append to an error. It is empty for a blank body.

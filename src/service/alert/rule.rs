@@ -50,8 +50,8 @@ pub(super) struct RuleState {
     rule: AlertRule,
     /// The metric's value at the last evaluation, or `None` if it was unknown.
     value: Option<f64>,
-    /// A one-line description of the problem. It is `None` unless the alert is firing and its condition holds now.
-    condition: Option<String>,
+    /// See [`AlertStatus::condition`].
+    condition: Option<Explanation>,
     /// Since when the metric has called for the next transition: past `threshold` for a pending rule, or back at
     /// `clear_threshold` for a firing one.
     transition_pending_since: Option<Moment>,
@@ -186,10 +186,10 @@ impl RuleState {
         self.alert.clone()
     }
 
-    /// Builds the firing alert from the current readings, and stores its headline in `condition`.
+    /// Builds the firing alert from the current readings, and stores its `condition`.
     fn build_alert(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
-        let Explanation { headline, details, fix } = readings.explain(*metric);
+        let Explanation { headline, details, fix, .. } = readings.explain(*metric);
         let cause = details.join("; ");
         let mut summary = headline.clone();
         if let Some(first_letter) = summary.get_mut(..1) {
@@ -203,7 +203,9 @@ impl RuleState {
             ("summary", format!("{summary} (relay `{relay}`)")),
             ("description", format!("{headline}{colon}{cause} (rule: {rule_text})")),
         ]);
-        self.condition = Some(headline);
+        let mut condition = readings.explain_beside_problems(*metric);
+        condition.details.push(format!("rule: {rule_text}"));
+        self.condition = Some(condition);
         if let Some(fix) = fix {
             annotations.insert("fix", fix);
         }

@@ -28,7 +28,8 @@ use crate::relay::pause::PausedSink;
 use crate::relay::report::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
 use crate::relay::report::state::{ObstacleStatus, SinkStatus};
 use crate::service::status::{
-    AlertStatus, GapSummary, Headline, Problem, RankedGaps, StatusLine, WalUsage, status_lines,
+    AlertStatus, Attention, Headline, MAX_LISTED_GAPS, Problem, RankedGaps, Section, StatusLine,
+    Tone, WalUsage, status_lines,
 };
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -48,6 +49,7 @@ struct PageData {
     /// The relay's condition in one sentence, for the top of the page.
     headline: Headline,
     problems: Vec<Problem>,
+    attention: Vec<Attention>,
     /// The alerts that are firing.
     alerts: Vec<AlertStatus>,
     backfill: Option<BackfillProgress>,
@@ -60,6 +62,10 @@ struct PageData {
     unsettled_events: u64,
     /// The number of events that were read and are still to be delivered, whether in memory or parked.
     undelivered_events: u64,
+    /// Whether more events than those may wait in the source, because the window has no room.
+    window_at_limit: bool,
+    /// The number of dead events in the parking table.
+    dead_events: u64,
     /// The WAL that the slot retains, and its limit, if one is known.
     room: Option<WalUsage>,
     topology: Topology,
@@ -67,6 +73,7 @@ struct PageData {
     paused: Vec<PausedSink>,
     /// The delivery statistics of each sink and destination.
     traffic: Vec<Traffic>,
+    /// The gaps that no problem describes.
     gaps: Vec<GapSummary>,
     /// A sentence that counts the gaps that `gaps` omits, if there are any.
     more_gaps: Option<String>,
@@ -83,12 +90,25 @@ struct PageData {
     hour: Option<Vec<HourPoint>>,
 }
 
+#[derive(Serialize)]
+struct GapSummary {
+    text: String,
+    tone: Tone,
+    fix: Option<String>,
+}
+
 /// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events to retry or skip.
 #[derive(Serialize)]
 struct ParkedCause {
     text: String,
-    /// The error that ends `text`. The web UI leaves it out if a problem already states it.
+    /// The error that ends `text`.
     reason: String,
+    /// The start of `text`, which describes the events.
+    brief: String,
+    /// The index of the entry of `attention` that states the error, if any does.
+    attention: Option<usize>,
+    /// Whether the events wait only for the pause or the outage of their sink.
+    waits_for_sink: bool,
     /// The sink's name, which is empty for events without a route.
     sink: String,
     fix: String,
@@ -113,13 +133,15 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/problems.js" => (JAVASCRIPT, include_str!("page/problems.js")),
         "/dom.js" => (JAVASCRIPT, include_str!("page/dom.js")),
         "/console/api.js" => (JAVASCRIPT, include_str!("page/console/api.js")),
+        "/console/causes.js" => (JAVASCRIPT, include_str!("page/console/causes.js")),
         "/console/dialog.js" => (JAVASCRIPT, include_str!("page/console/dialog.js")),
         "/console/flow.js" => (JAVASCRIPT, include_str!("page/console/flow.js")),
         "/console/main.js" => (JAVASCRIPT, include_str!("page/console/main.js")),
         "/console/parked.js" => (JAVASCRIPT, include_str!("page/console/parked.js")),
         "/console/pause.js" => (JAVASCRIPT, include_str!("page/console/pause.js")),
         "/console/render.js" => (JAVASCRIPT, include_str!("page/console/render.js")),
-        "/console/repetition.js" => (JAVASCRIPT, include_str!("page/console/repetition.js")),
+        // Nothing loads this script, but a released route must not disappear.
+        "/console/repetition.js" => (JAVASCRIPT, ""),
         "/console/resend.js" => (JAVASCRIPT, include_str!("page/console/resend.js")),
         "/console/summary.js" => (JAVASCRIPT, include_str!("page/console/summary.js")),
         _ => (TEXT, runbooks::text_at(path)?),
@@ -186,6 +208,12 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let to_parked_cause = |obstacle: &ObstacleStatus| ParkedCause {
         text: obstacle.describe(now),
         reason: obstacle.reason.clone(),
+        brief: obstacle.describe_events(now),
+        attention: snapshot
+            .attention
+            .iter()
+            .position(|it| it.failures.contains(&obstacle.failure())),
+        waits_for_sink: snapshot.relay.waits_for_stopped_sink(obstacle),
         sink: obstacle.sink.clone(),
         fix: obstacle.remediation(),
         event: obstacle.event.clone(),
@@ -193,6 +221,11 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         destination: obstacle.destination.clone(),
         code: obstacle.code.clone(),
         catching_up: obstacle.catching_up,
+    };
+    let to_gap_summary = |gap: &Attention| GapSummary {
+        text: gap.cause.clone(),
+        tone: gap.tone(),
+        fix: gap.fix.clone(),
     };
     // Omit the gaps that a running backfill is closing.
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
@@ -207,10 +240,12 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         lines: status_lines(&snapshot, previous_snapshot.as_ref()),
         unsettled_events: snapshot.relay.window_events,
         undelivered_events: snapshot.relay.undelivered(),
+        window_at_limit: snapshot.relay.window_at_limit,
+        dead_events: parked.settled,
         topology: Topology::of(&status.config),
         room: WalUsage::of(&snapshot.monitor),
         traffic: with_parked(journal.traffic(), &parked.obstacles),
-        gaps: gaps.top(MAX_LISTED_GAPS).collect(),
+        gaps: snapshot.attention_in(Section::Gaps).map(to_gap_summary).collect(),
         more_gaps: gaps.describe_omitted(MAX_LISTED_GAPS),
         parked: parked.obstacles.iter().take(MAX_LISTED_CAUSES).map(to_parked_cause).collect(),
         // `more_obstacles` counts those that the relay has already left out of its status.
@@ -224,6 +259,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         shard: (shard_count > 1).then_some(shard.index),
         shards: if is_monitor_failing { None } else { snapshot.monitor.shards },
         problems: snapshot.problems,
+        attention: snapshot.attention,
         alerts: snapshot.alerts,
         sinks: snapshot.relay.sinks,
         paused: snapshot.relay.paused,
@@ -234,9 +270,6 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         last,
     }
 }
-
-/// How many gaps the web UI lists. Further ones are only counted.
-const MAX_LISTED_GAPS: usize = 10;
 
 /// How many causes of parked events the web UI lists. Further ones are only counted.
 const MAX_LISTED_CAUSES: usize = 20;

@@ -14,6 +14,7 @@ const PAGES: &[(&str, &str)] = embed_pages![
     "backlog",
     "broker-blocked",
     "broker-unreachable",
+    "dead-events",
     "disk-exhaustion",
     "halted",
     "incomplete-keys",

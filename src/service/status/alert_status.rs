@@ -1,10 +1,14 @@
-//! Defines how `/alerts` and `/status` show an alert rule and its state. The task that evaluates the rules fills it in.
+//! Defines how `/alerts` and `/status` show an alert rule and its state, and lists the receivers
+//! of alerts that fail. The tasks that evaluate the rules and notify the receivers fill these in.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::Explanation;
 use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -29,8 +33,35 @@ pub struct AlertStatus {
     /// The instruction that resolves the alert.
     pub fix: Option<String>,
     pub runbook_url: Option<String>,
-    /// The summary without the relay's name, for the list of problems. It is `None` unless the alert is firing and the
+    /// The alert's text for the list of problems. It is `None` unless the alert is firing and the
     /// metric is known to be past its threshold now.
     #[serde(skip)]
-    pub condition: Option<String>,
+    pub condition: Option<Explanation>,
+}
+
+/// A receiver of alerts whose latest notification has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailingReceiver {
+    /// The receiver's kind and address, without its path and credentials.
+    pub name: String,
+    /// The error without the body of the response, which could quote a secret URL.
+    pub error: String,
+}
+
+/// A shared list of the failing receivers, by their index in the configuration.
+#[derive(Clone, Debug, Default)]
+pub struct FailingReceivers(Arc<Mutex<BTreeMap<usize, FailingReceiver>>>);
+
+impl FailingReceivers {
+    pub fn insert(&self, index: usize, receiver: FailingReceiver) {
+        self.0.lock().insert(index, receiver);
+    }
+
+    pub fn remove(&self, index: usize) {
+        self.0.lock().remove(&index);
+    }
+
+    pub(super) fn list(&self) -> Vec<FailingReceiver> {
+        self.0.lock().values().cloned().collect()
+    }
 }

@@ -3,10 +3,11 @@
 //! [`Diagnosis`] of the relay's current problems. Both use [`Readings`], a snapshot of the relay and its slot.
 
 use super::figures::MetricDefinition;
-use super::problem::{Diagnosis, ProblemKind};
+use super::problem::{Diagnosis, Problem, ProblemKind};
 use super::readings::Readings;
 use crate::config::AlertMetric as M;
 use crate::primitives::advice::Advice;
+use crate::relay::report::state::{ReportedFailure, StatedFailures, Statement};
 
 /// How many items of a list, such as topics or further causes, an alert's text shows.
 pub(super) const MAX_LISTED_ITEMS: usize = 5;
@@ -17,6 +18,10 @@ pub struct Explanation {
     pub headline: String,
     pub details: Vec<String>,
     pub fix: Option<String>,
+    /// The failures whose errors the headline and the details state.
+    pub(super) failures: StatedFailures,
+    /// Further details of a symptom. Each leaves out its error if the alert has stated that.
+    statements: Vec<Statement>,
 }
 
 impl Explanation {
@@ -34,24 +39,18 @@ impl Explanation {
         Self { fix: fix.into(), ..self }
     }
 
-    /// Removes the details that only repeat earlier text, and each of `errors` after its first mention.
-    fn without_repetitions(self, errors: &[&str]) -> Self {
-        let mut stated = self.headline.clone();
-        let mut details = Vec::new();
-        for mut detail in self.details {
-            if stated.contains(&detail) {
-                continue;
-            }
-            for &error in errors {
-                if stated.contains(error) {
-                    detail = remove_error(&detail, error);
-                }
-            }
-            stated.push('\n');
-            stated.push_str(&detail);
-            details.push(detail);
-        }
-        Self { headline: self.headline, details, fix: self.fix }
+    /// Records that the headline states `failure`.
+    pub(super) fn stating(self, failure: ReportedFailure) -> Self {
+        Self { failures: StatedFailures::of([failure]), ..self }
+    }
+
+    /// Appends at most [`MAX_LISTED_ITEMS`] of `statements`.
+    pub(super) fn with_statements(
+        mut self,
+        statements: impl IntoIterator<Item = Statement>,
+    ) -> Self {
+        self.statements.extend(statements.into_iter().take(MAX_LISTED_ITEMS));
+        self
     }
 
     /// Takes the headline and the fix from the first advice, which is a cause with its fix, and lists the other causes as
@@ -66,46 +65,93 @@ impl Explanation {
 impl Readings {
     /// Describes an alert on `metric`, beginning with its most likely cause. It states each error once.
     pub fn explain(&self, metric: M) -> Explanation {
-        let obstacles = self.relay.parked.obstacles.iter();
-        let errors: Vec<&str> = obstacles.map(|obstacle| obstacle.reason.as_str()).collect();
-        self.join_cause_and_symptom(metric).without_repetitions(&errors)
+        self.join(metric, self.causes_of(metric), self.symptom_of(metric))
     }
 
-    fn join_cause_and_symptom(&self, metric: M) -> Explanation {
-        // `rule_value` is the metric's current value, as alert rules compare it with their thresholds.
-        let formatted_value = metric.format_value(self.rule_value(metric).unwrap_or_default());
-        // The symptom is `None` if the value is healthy, and for a metric such as `halted`, whose cause describes the alert fully.
-        let describe_symptom = MetricDefinition::of(metric).symptom;
-        let symptom = describe_symptom(self, &formatted_value);
-        let diagnosis = Diagnosis::of(&self.relay, &self.monitor, self.reload);
-        let mut problems = diagnosis.causes_of(metric).into_iter();
-        let Some(problem) = problems.next() else {
-            return symptom.unwrap_or_else(|| {
-                Explanation::new(format!("`{}` is {formatted_value}", metric.name()))
-            });
+    /// Describes an alert on `metric` for the list of problems. It leaves out the failures that
+    /// have an entry of their own in [that list](super::Attention).
+    pub fn explain_beside_problems(&self, metric: M) -> Explanation {
+        let Some(mut symptom) = self.symptom_of(metric) else { return self.explain(metric) };
+        symptom.statements.clear();
+        let causes = self.causes_of(metric).into_iter().take_while(|cause| {
+            cause.kind == ProblemKind::Alert && cause.failures.as_slice().is_empty()
+        });
+        self.join(metric, causes.collect(), Some(symptom))
+    }
+
+    fn causes_of(&self, metric: M) -> Vec<Problem> {
+        Diagnosis::of(&self.relay, &self.monitor, self.reload).causes_of(metric)
+    }
+
+    /// Returns `None` if the value is healthy, and for a metric such as `halted`, whose cause
+    /// describes the alert fully.
+    fn symptom_of(&self, metric: M) -> Option<Explanation> {
+        (MetricDefinition::of(metric).symptom)(self, &self.formatted_value(metric))
+    }
+
+    fn formatted_value(&self, metric: M) -> String {
+        metric.format_value(self.rule_value(metric).unwrap_or_default())
+    }
+
+    /// Combines `causes`, of which the first is the most likely, with the symptom.
+    fn join(&self, metric: M, causes: Vec<Problem>, symptom: Option<Explanation>) -> Explanation {
+        let mut causes = causes.into_iter();
+        let mut text = match (causes.next(), symptom) {
+            (Some(cause), symptom) => lead_with_cause(metric, cause, symptom),
+            (None, Some(symptom)) => symptom,
+            (None, None) => {
+                Explanation::new(format!("`{}` is {}", metric.name(), self.formatted_value(metric)))
+            }
         };
 
-        let mut details = Vec::from_iter(problem.detail);
-        details.extend(problems.take(MAX_LISTED_ITEMS).map(|other| other.cause));
-        let mut headline = problem.cause;
-        let mut fix = problem.fix;
-        if let Some(symptom) = symptom {
-            // Append the symptom's headline and fix to those of the cause, unless the cause already says the same. For example, the
-            // message of a halted or blocked relay can contain them word for word.
-            if !paraphrases_symptom(problem.kind, metric) && !headline.contains(&symptom.headline) {
-                headline = format!("{headline}: {}", symptom.headline);
-            }
-            // Once the slot is lost, only its recovery helps, so the symptom's fix is omitted.
-            if let Some(symptom_fix) = symptom.fix
-                && problem.kind != ProblemKind::SlotLost
-                && !fix.contains(&symptom_fix)
-            {
-                fix = format!("{fix}; {symptom_fix}");
-            }
-            details.extend(symptom.details);
+        let mut other_causes = Vec::new();
+        for cause in causes.take(MAX_LISTED_ITEMS) {
+            other_causes.extend(self.describe_other_cause(cause, &mut text.failures));
         }
-        Explanation { headline, details, fix: Some(fix) }
+        text.details.extend(other_causes);
+        let statements = std::mem::take(&mut text.statements);
+        let statements = text.failures.describe(&statements);
+        text.details.extend(statements);
+        text
     }
+
+    /// Names a less likely cause, without the errors that are `stated`.
+    fn describe_other_cause(&self, cause: Problem, stated: &mut StatedFailures) -> Vec<String> {
+        if let Some(text) = cause.cause_without_error() {
+            return vec![text.to_owned()];
+        }
+        if cause.kind.describes_state() && !self.relay.state_causes.is_empty() {
+            return stated.describe(&self.relay.state_causes);
+        }
+        if stated.covers(&cause.failures) {
+            return Vec::new();
+        }
+        stated.add_all(&cause.failures);
+        vec![cause.cause]
+    }
+}
+
+/// Returns the text of `cause`, followed by those parts of the symptom that add something to it.
+fn lead_with_cause(metric: M, cause: Problem, symptom: Option<Explanation>) -> Explanation {
+    let Problem { kind, cause: mut headline, mut fix, detail, mut failures, .. } = cause;
+    let mut details = Vec::from_iter(detail);
+    let mut statements = Vec::new();
+    if let Some(symptom) = symptom {
+        let is_stated = failures.covers(&symptom.failures);
+        if !is_stated && !paraphrases_symptom(kind, metric) {
+            headline = format!("{headline}: {}", symptom.headline);
+        }
+        // Once the slot or the database is gone, only its recovery helps.
+        let is_source_gone = kind == ProblemKind::SlotLost
+            || (kind == ProblemKind::SourceUnreachable && metric == M::MonitorUp);
+        if let Some(symptom_fix) = symptom.fix.filter(|_| !is_stated && !is_source_gone) {
+            fix = format!("{fix}; {symptom_fix}");
+        }
+        failures.add_all(&symptom.failures);
+        details.extend(symptom.details);
+        statements = symptom.statements;
+    }
+    Explanation { headline, details, fix: Some(fix), failures, statements }
 }
 
 /// Whether a problem of this kind already states the symptom of `metric` in its own words. For example, the text of a
@@ -114,13 +160,6 @@ fn paraphrases_symptom(kind: ProblemKind, metric: M) -> bool {
     matches!(
         (kind, metric),
         (ProblemKind::Parked | ProblemKind::CatchUp, M::ParkedEvents)
-            | (ProblemKind::SlotLost, M::SlotWalStatus)
+            | (ProblemKind::Blocked, M::WindowFull)
     )
-}
-
-/// Removes `error` from `text` where it is a whole clause that a colon joins to the rest.
-fn remove_error(text: &str, error: &str) -> String {
-    let text = text.strip_prefix(&format!("{error}: ")).unwrap_or(text);
-    let text = text.strip_suffix(&format!(": {error}")).unwrap_or(text);
-    text.replace(&format!(": {error};"), ";")
 }

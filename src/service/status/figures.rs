@@ -40,6 +40,7 @@ impl MetricDefinition {
             M::ParkedBytes => relay::PARKED_BYTES,
             M::ParkedKeys => relay::PARKED_KEYS,
             M::ParkedShare => relay::PARKED_SHARE,
+            M::DeadEvents => relay::DEAD_EVENTS,
             M::WaitingEvents => relay::WAITING_EVENTS,
             M::OldestUnacknowledgedSeconds => relay::OLDEST_UNACKNOWLEDGED_SECONDS,
             M::SecondsSinceDelivery => relay::SECONDS_SINCE_DELIVERY,

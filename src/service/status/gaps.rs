@@ -5,9 +5,6 @@
 
 use std::cmp::Reverse;
 
-use serde::Serialize;
-
-use super::Tone;
 use crate::postgres::monitor::SlotReport;
 use crate::postgres::store::gap::TableGap;
 use crate::primitives::advice::STATUS;
@@ -61,19 +58,11 @@ impl<'a> RankedGaps<'a> {
         self.0.iter().filter_map(|gap| gap.rows).reduce(u64::saturating_add)
     }
 
-    /// Describes the `limit` most urgent gaps.
-    pub fn top(&self, limit: usize) -> impl Iterator<Item = GapSummary> {
-        self.0.iter().take(limit).map(|gap| GapSummary::of(gap))
+    pub fn iter(&self) -> impl Iterator<Item = &'a TableGap> {
+        self.0.iter().copied()
     }
 
-    /// Returns one line for each of the `limit` most urgent gaps. The first has only the gap's reason, because
-    /// [`Self::headline`] already describes that gap.
-    pub fn causes(&self, limit: usize) -> impl Iterator<Item = String> {
-        let reason = self.0.first().map(|gap| gap.reason.clone());
-        reason.into_iter().chain(self.top(limit).skip(1).map(|gap| gap.text))
-    }
-
-    /// Returns a sentence that counts the gaps that [`Self::top`] omits, if there are any.
+    /// Returns a sentence that counts the gaps after the first `limit`, if there are any.
     pub fn describe_omitted(&self, limit: usize) -> Option<String> {
         let rest = self.0.get(limit..).filter(|rest| !rest.is_empty())?;
         let manual = rest.iter().filter(|gap| gap.fix.is_some()).count();
@@ -83,41 +72,24 @@ impl<'a> RankedGaps<'a> {
         ))
     }
 
-    /// Describes the most urgent gap, with the number of others. Returns `None` without gaps.
-    pub fn headline(&self) -> Option<GapSummary> {
+    /// Returns the most urgent gap, and a text with its size and the number of other gaps.
+    pub fn most_urgent(&self) -> Option<(&'a TableGap, String)> {
         let (first, rest) = self.0.split_first()?;
         let text = match rest.len() as u64 {
             0 => describe_size(first),
             more => format!("{} (and {})", describe_size(first), counted(more, "more gap")),
         };
-        Some(GapSummary { text, ..GapSummary::of(first) })
+        Some((*first, text))
     }
 }
 
-/// The description of one gap for an operator.
-#[derive(Debug, Serialize)]
-pub struct GapSummary {
-    pub text: String,
-    /// The severity, which determines the color of the text.
-    pub tone: Tone,
-    pub fix: Option<String>,
+/// Describes a gap with its size and its reason.
+pub(super) fn describe_gap(gap: &TableGap) -> String {
+    let repair = if gap.fix.is_some() { "" } else { " (the relay repairs this automatically)" };
+    format!("{}: {}{repair}", describe_size(gap), gap.reason)
 }
 
-impl GapSummary {
-    fn of(gap: &TableGap) -> Self {
-        let (tone, repair) = match gap.fix {
-            Some(_) => (Tone::Bad, ""),
-            None => (Tone::Warning, " (the relay repairs this automatically)"),
-        };
-        Self {
-            text: format!("{}: {}{repair}", describe_size(gap), gap.reason),
-            tone,
-            fix: gap.fix.clone(),
-        }
-    }
-}
-
-fn describe_size(gap: &TableGap) -> String {
+pub(super) fn describe_size(gap: &TableGap) -> String {
     let subject = gap.table.as_ref().map_or("the slot".to_owned(), |it| format!("table `{it}`"));
     let size = match gap.rows {
         None => "unknown size".to_owned(),

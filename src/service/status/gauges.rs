@@ -31,6 +31,7 @@ const COMMON_ALERT_METRICS: &[(M, &str)] = &[
     (M::ParkedBytes, "Bytes of parked and dead-lettered events"),
     (M::ParkedKeys, "Ordering keys with parked events"),
     (M::ParkedShare, "Used fraction of the closer parking limit (events or bytes)"),
+    (M::DeadEvents, "Dead events in the table of parked events"),
     (M::WindowBytes, "Memory held by unsettled events"),
     (M::OldestUnacknowledgedSeconds, "Age of the oldest unsettled commit"),
     (M::ReloadRefused, "1 from a refused reload until one succeeds"),

@@ -3,11 +3,11 @@
 
 use serde::Serialize;
 
-use super::StatusSnapshot;
+use super::{Section, StatusSnapshot};
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::Tone;
-use crate::relay::report::state::{RelayStatus, State};
+use crate::relay::report::state::State;
 
 /// The most important statement about a relay, which the web UI shows at the top.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -26,8 +26,9 @@ impl Headline {
     /// Describes the most severe problem or, if there is none, what the relay is doing.
     pub fn of(status: &StatusSnapshot) -> Self {
         let relay = &status.relay;
-        let (tone, text, fix) = match (status.problems.first(), &relay.state) {
-            (Some(worst), _) => (worst.tone(), worst.cause.clone(), Some(worst.fix.clone())),
+        let (tone, text, fix) = match (status.attention_in(Section::Problems).next(), &relay.state)
+        {
+            (Some(worst), _) => (worst.tone(), worst.cause.clone(), worst.fix.clone()),
             // For a standby, `reason()` names the active instance. `lock_name()` is what that instance holds: "the slot", or "the lease"
             // for Cassandra.
             (None, State::Standby { .. }) => (
@@ -39,17 +40,20 @@ impl Headline {
                 ),
                 None,
             ),
-            (None, _) => (Tone::Good, describe_activity(relay), None),
+            (None, _) => (Tone::Good, describe_activity(status), None),
         };
         Self { state: relay.state.name(), tone, text, fix, since: relay.state_since }
     }
 }
 
-fn describe_activity(relay: &RelayStatus) -> String {
-    match relay.undelivered() {
-        0 => "healthy and waiting for new events".to_owned(),
-        _ => "delivering events".to_owned(),
+fn describe_activity(status: &StatusSnapshot) -> String {
+    let unread_rows = status.monitor.unsent_events.unwrap_or_default();
+    match (status.relay.undelivered(), unread_rows) {
+        (0, 0) => "healthy and waiting for new events",
+        (0, _) => "polling for unpublished rows",
+        _ => "delivering events",
     }
+    .to_owned()
 }
 
 /// How much WAL the slot retains, and how much it can retain.

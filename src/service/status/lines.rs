@@ -1,8 +1,8 @@
 //! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without any I/O.
 //!
-//! Each line has a label, a text and a *tone*, which is the severity that determines its color. `status.monitor` is the
-//! latest report of the task that samples the database. A *problem* is an entry of `status.problems`, the ranked list of what is
-//! wrong. Problems are printed near the top with their cause and fix, so later lines do not repeat them.
+//! Each line has a label, a text and a *tone*, which is the severity that determines its color.
+//! [What needs attention](Attention) is printed near the top. Only those entries state errors and
+//! fixes, so later lines do not repeat them.
 //!
 //! The submodules build the lines about parked events and about the slot, and the short view for terminals. An empty label
 //! continues the line above.
@@ -11,7 +11,11 @@ mod parked;
 mod slot;
 mod short;
 
-use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusLine, StatusSnapshot, Tone};
+use super::pauses::is_total_outage;
+use super::{
+    AlertStatus, Attention, Consequence, MAX_LISTED_GAPS, RankedGaps, Section, StatusLine,
+    StatusSnapshot, Tone,
+};
 use crate::postgres::jobs::resend::OpenResend;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
@@ -19,24 +23,19 @@ use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
-use crate::relay::report::state::{OldestUnsettledEvent, RelayStatus, SinkStatus, State};
+use crate::relay::report::state::{RelayStatus, SinkStatus, State};
 use crate::routing::Destination;
 
 pub use short::{ShortView, short_status_lines};
 pub use slot::slot_summary;
 
-/// How many gaps are listed. Further ones are only counted.
-const MAX_LISTED_GAPS: usize = 5;
-
 /// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
 pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
     let mut lines = opening_lines(status);
-    // These are the gaps that no running backfill is closing, the most urgent first.
-    let ranked = RankedGaps::outside_backfill(&status.monitor);
-    lines.extend(status.problems.iter().flat_map(problem_lines));
-    // A single gap is fully described as a problem.
-    if ranked.count() > 1 {
-        lines.extend(gap_lines(&ranked, /* skipped_gaps */ 0));
+    // The warnings are among the `monitor` lines.
+    for section in [Section::Problems, Section::Gaps, Section::Parked] {
+        lines.extend(status.attention_in(section).flat_map(entry_lines));
+        lines.extend(omitted_line(status, section));
     }
 
     lines.extend([
@@ -105,23 +104,55 @@ fn state_line(status: &StatusSnapshot, gaps: &RankedGaps<'_>) -> StatusLine {
         [pause] => text += &format!("; sink `{}` is paused", pause.sink),
         pauses => text += &format!("; {} sinks are paused", pauses.len()),
     }
-    let worst_problem = status.problems.first();
-    StatusLine::new("state", text).with_tone(worst_problem.map_or(state.tone(), Problem::tone))
+    let worst_problem = status.attention_in(Section::Problems).next();
+    StatusLine::new("state", text).with_tone(worst_problem.map_or(state.tone(), Attention::tone))
 }
 
-fn problem_lines(problem: &Problem) -> impl Iterator<Item = StatusLine> {
-    let Problem { severity, cause, effect, since, fix, detail, alerts, .. } = problem;
-    let parts = [
-        ("since", since.format_to_minute(Timestamp::now())),
-        ("effect", effect.clone()),
-        ("fix", fix.clone()),
-        ("detail", detail.clone().unwrap_or_default()),
-        ("alerts", alerts.join(", ")),
-    ];
-    let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
-    let first = StatusLine::new(severity.name(), cause).with_tone(problem.tone());
-    let details = parts.map(|(name, text)| StatusLine::new("", format!("  {name}: {text}")));
-    [first].into_iter().chain(details)
+/// Describes an entry with its fix, and then its consequences.
+fn entry_lines(entry: &Attention) -> Vec<StatusLine> {
+    let label = section_label(entry.section).unwrap_or(entry.severity.name());
+    let mut lines = vec![StatusLine::new(label, &entry.cause).with_tone(entry.tone())];
+    for (name, text) in [
+        ("since", entry.since.map(|since| since.format_to_minute(Timestamp::now()))),
+        ("effect", entry.effect.clone()),
+        ("fix", entry.fix.clone()),
+        ("detail", entry.detail.clone()),
+        ("alerts", Some(entry.alerts.join(", "))),
+    ] {
+        if let Some(text) = text.filter(|text| !text.is_empty()) {
+            lines.push(StatusLine::new("", format!("  {name}: {text}")));
+        }
+    }
+    lines.extend(consequence_lines(entry));
+    lines
+}
+
+fn consequence_lines(entry: &Attention) -> impl Iterator<Item = StatusLine> {
+    entry.consequences.iter().map(|Consequence { section, text }| match section_label(*section) {
+        Some(label) => StatusLine::new(label, format!("{text}, for this reason")),
+        None => StatusLine::new("", format!("  also: {text}")),
+    })
+}
+
+/// Returns `None` for the sections whose entries are labeled with their severity.
+fn section_label(section: Section) -> Option<&'static str> {
+    match section {
+        Section::Problems | Section::Warnings => None,
+        Section::Gaps => Some("gaps"),
+        Section::Parked => Some("parked"),
+    }
+}
+
+/// Counts what belongs to `section`, but is not in the list of what needs attention.
+fn omitted_line(status: &StatusSnapshot, section: Section) -> Option<StatusLine> {
+    match section {
+        Section::Problems | Section::Warnings => None,
+        Section::Gaps => {
+            let gaps = RankedGaps::outside_backfill(&status.monitor);
+            gaps.describe_omitted(MAX_LISTED_GAPS).map(|text| StatusLine::new("gaps", text))
+        }
+        Section::Parked => parked::omitted_line(&status.relay),
+    }
 }
 
 /// Describes the problems of a set of shards: shards that are not running, and an unfinished reshard.
@@ -138,17 +169,6 @@ pub fn shard_set_lines(set: &SetStatus) -> Vec<StatusLine> {
     lines
 }
 
-/// Lists the most urgent gaps with their fixes, apart from the first `skipped_gaps`.
-fn gap_lines(gaps: &RankedGaps<'_>, skipped_gaps: usize) -> Vec<StatusLine> {
-    let mut lines = Vec::new();
-    for GapSummary { text, tone, fix } in gaps.top(MAX_LISTED_GAPS).skip(skipped_gaps) {
-        lines.push(StatusLine::new("gaps", text).with_tone(tone));
-        lines.extend(fix.map(|fix| StatusLine::new("gaps", format!("  fix: {fix}"))));
-    }
-    lines.extend(gaps.describe_omitted(MAX_LISTED_GAPS).map(|text| StatusLine::new("gaps", text)));
-    lines
-}
-
 /// Shows how far a resend has come, and what can hold it up.
 fn resend_line(resend: &OpenResend, relay: &RelayStatus) -> StatusLine {
     let mut parts = vec![format!("sent {} of {}", resend.sent, counted(resend.events, "event"))];
@@ -160,6 +180,8 @@ fn resend_line(resend: &OpenResend, relay: &RelayStatus) -> StatusLine {
         parts.push(format!("any for sink `{}` wait until it is resumed", pause.sink));
     }
     if let Some(reason) = &resend.waiting_for {
+        let reason =
+            if is_total_outage(relay) { "no sink accepts events" } else { reason.as_str() };
         parts.push(format!("waiting: {reason}"));
     }
     let tone = if resend.waiting_for.is_some() { Tone::Warning } else { Tone::Plain };
@@ -202,13 +224,14 @@ fn unsettled_line(status: &StatusSnapshot) -> StatusLine {
         return StatusLine::new("unsettled", text);
     }
     let events = counted(window_events, "event");
+    let unread = if status.relay.window_at_limit { "; more may be unread" } else { "" };
     // The age is unknown if the window holds only retries of parked events.
     let age = status
         .oldest_unacknowledged_seconds
         .map(|seconds| format!(", the oldest committed {} ago", show_seconds(seconds)));
     StatusLine::new(
         "unsettled",
-        format!("{events} (read, but not yet delivered){}", age.unwrap_or_default()),
+        format!("{events} (read, but not yet delivered){}{unread}", age.unwrap_or_default()),
     )
 }
 
@@ -238,10 +261,8 @@ fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
 /// Describes the oldest unsettled event, which holds back the confirmed position.
 fn held_by_line(relay: &RelayStatus) -> StatusLine {
     let label = "held by";
-    let Some(OldestUnsettledEvent { event, sink, destination, reason, .. }) = &relay.blocked_by
-    else {
-        return StatusLine::new(label, "nothing");
-    };
+    let Some(oldest) = &relay.blocked_by else { return StatusLine::new(label, "nothing") };
+    let (event, sink, destination) = (&oldest.event, &oldest.sink, &oldest.destination);
     // The sink and the destination are empty if routing has not determined them, as for an event that matches no route.
     let target = match (sink.as_str(), Destination::label(destination)) {
         ("", "") => String::new(),
@@ -249,7 +270,7 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
     };
     // `reason` says why the event cannot be delivered. Without one, the event is merely waiting for its acknowledgement.
-    match reason {
+    match &oldest.reason {
         Some(_) if relay.is_paused(sink) => {
             StatusLine::new(label, format!("event `{event}`{target}: the sink is paused"))
         }
@@ -257,8 +278,16 @@ fn held_by_line(relay: &RelayStatus) -> StatusLine {
             StatusLine::new(label, format!("event `{event}`{target}: the sink is down"))
                 .with_tone(Tone::Warning)
         }
-        Some(reason) => StatusLine::new(label, format!("event `{event}`{target}: {reason}"))
-            .with_tone(Tone::Warning),
+        Some(reason) => {
+            // The error of a failure is in the list of what needs attention.
+            let reason = match oldest.describe_other_failed_event() {
+                Some(wait) => wait,
+                None if oldest.failed_event.is_some() => "it cannot be delivered".to_owned(),
+                None => reason.clone(),
+            };
+            StatusLine::new(label, format!("event `{event}`{target}: {reason}"))
+                .with_tone(Tone::Warning)
+        }
         None => StatusLine::new(label, format!("event `{event}`{target}, in flight")),
     }
 }
@@ -290,7 +319,7 @@ fn sink_lines(relay: &RelayStatus, sink: &SinkStatus) -> Vec<StatusLine> {
         // The outage of a whole sink is already listed as a problem.
         let Some(destination) = entry.destination.as_deref() else { continue };
         let label = Destination::label(destination);
-        let text = format!("  `{}`: {}{}", label, entry.reason, breaker_note(Some(destination)));
+        let text = format!("  `{label}`: blocked{}", breaker_note(Some(destination)));
         lines.push(StatusLine::new("sinks", text).with_tone(Tone::Warning));
     }
     lines
@@ -305,11 +334,11 @@ fn alerts_line(alerts: &[AlertStatus]) -> StatusLine {
     )
 }
 
-/// Describes the last error. Returns `None` if it is the reason for the current state, which is already shown.
+/// Describes the last error. Returns `None` if it persists, because it is then shown already.
 fn last_error_line(relay: &RelayStatus) -> Option<StatusLine> {
     let text = match &relay.last_error {
         None => "none".to_owned(),
-        Some(error) if relay.state.reason() == Some(&error.reason) => return None,
+        Some(error) if relay.is_current_error(&error.reason) => return None,
         Some(error) => format!("{}: {}", error.at, error.reason),
     };
     Some(StatusLine::new("last error", text))

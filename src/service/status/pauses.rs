@@ -10,6 +10,12 @@ pub(super) fn unpaused_sinks(relay: &RelayStatus) -> impl Iterator<Item = &SinkS
     relay.sinks.iter().filter(|sink| !relay.is_paused(&sink.name))
 }
 
+/// Whether some sinks should be delivering, and all of those are down.
+pub(super) fn is_total_outage(relay: &RelayStatus) -> bool {
+    unpaused_sinks(relay).next().is_some()
+        && unpaused_sinks(relay).all(|sink| sink.outage().is_some())
+}
+
 /// Returns the oldest of the pauses that last until an operator ends them.
 pub(super) fn oldest_indefinite_pause(relay: &RelayStatus) -> Option<&PausedSink> {
     relay.paused.iter().filter(|pause| pause.until.is_none()).min_by_key(|pause| pause.since)

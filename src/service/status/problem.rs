@@ -1,5 +1,7 @@
-//! Builds the ranked list of a relay's current problems, each with its cause, effect and fix. `pgoutbox status`, the web
-//! UI, `/readyz`, `pgoutbox check` and the alerts all use this list, so that they agree (docs/diagnostics.md).
+//! Builds the ranked list of a relay's current problems, each with its cause, effect and fix.
+//! `/readyz`, `pgoutbox check`, the alerts and the list of [what needs attention](super::Attention)
+//! all use it, so that they agree (docs/diagnostics.md). Each problem can be read on its own, so
+//! two of them may state the same error.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -23,6 +25,7 @@ use super::{StatusSnapshot, Tone};
 use crate::config::{AlertMetric, AlertsConfig, Severity};
 use crate::primitives::advice::{Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::state::{ReportedFailure, StatedFailures};
 use crate::report::finding::Finding;
 
 /// The category of a problem. Among problems of one severity, an earlier variant ranks higher.
@@ -38,6 +41,8 @@ pub enum ProblemKind {
     Blocked,
     /// The relay is starting or stopping.
     NotStreaming,
+    /// The relay streams, but receives nothing although the WAL grows.
+    Stalled,
     ShardStopped,
     Gap,
     /// The audit has found processed rows without a receipt.
@@ -47,6 +52,8 @@ pub enum ProblemKind {
     Parked,
     /// A configured column is gone or ambiguous, so the events of its table wait.
     MissingColumn,
+    /// Events are dead in the parking table, so no destination has received them.
+    DeadEvents,
     IncompleteKeys,
     TopicRecreated,
     /// Subjects cannot be refreshed from the schema registry.
@@ -62,6 +69,8 @@ pub enum ProblemKind {
     Retention,
     /// The latest reload was refused, so the relay runs with an earlier configuration.
     ReloadRefused,
+    /// Alerts cannot be sent to one of their receivers.
+    AlertReceiver,
     /// A firing alert that no other problem explains.
     Alert,
     /// The relay follows a renamed column, whose former name is still in the configuration.
@@ -79,6 +88,18 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
+    /// Whether such a problem gives the reason for the relay's state. A relay has at most one.
+    pub(super) fn describes_state(self) -> bool {
+        matches!(
+            self,
+            Self::SlotLost
+                | Self::Halted
+                | Self::SourceUnreachable
+                | Self::Blocked
+                | Self::NotStreaming
+        )
+    }
+
     /// Returns the metric whose runbook covers this kind of problem, if any does.
     fn runbook_metric(self) -> Option<AlertMetric> {
         Some(match self {
@@ -87,6 +108,8 @@ impl ProblemKind {
             Self::SourceUnreachable | Self::NotStreaming => AlertMetric::RelayActive,
             Self::SinkDown => AlertMetric::SinksDisconnected,
             Self::Blocked | Self::StateUnavailable => AlertMetric::SecondsSinceDelivery,
+            Self::Stalled => AlertMetric::SlotLagSeconds,
+            Self::DeadEvents => AlertMetric::DeadEvents,
             Self::ShardStopped => AlertMetric::InactiveShards,
             Self::Gap | Self::Backfill => AlertMetric::ManualTableGaps,
             Self::UnaccountedRows => AlertMetric::UnaccountedRows,
@@ -103,6 +126,7 @@ impl ProblemKind {
             Self::StaleSchemas
             | Self::ReceiptsDiscarded
             | Self::Retention
+            | Self::AlertReceiver
             | Self::Alert
             | Self::RenamedColumn
             | Self::Unknown => return None,
@@ -129,6 +153,9 @@ pub struct Problem {
     /// The page that explains the problem, if there is one. It is a path in the repository, such as `docs/runbooks/parked.md`,
     /// unless the configuration gives a URL.
     pub runbook: Option<String>,
+    /// The failures whose errors the cause or the detail states.
+    #[serde(skip)]
+    pub failures: StatedFailures,
 }
 
 /// Identifies a problem from one update to the next, by its kind and its subject.
@@ -146,6 +173,7 @@ impl ProblemTracker {
         // Each firing alert is attached to the problem that causes it, or else becomes a problem of its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
         problems.extend(causes::retention_problem(status));
+        problems.extend(status.failing_receivers.iter().map(causes::failing_receiver));
         problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind));
 
         let mut start_times = self.0.lock();
@@ -174,6 +202,7 @@ impl Problem {
             detail: None,
             alerts: Vec::new(),
             runbook: None,
+            failures: StatedFailures::default(),
         }
     }
 
@@ -187,6 +216,18 @@ impl Problem {
         Self { fix: fix.into().unwrap_or(self.fix), ..self }
     }
 
+    /// Records that the problem states `failures`.
+    fn stating(self, failures: impl IntoIterator<Item = ReportedFailure>) -> Self {
+        Self { failures: StatedFailures::of(failures), ..self }
+    }
+
+    /// Returns the cause, unless that quotes an error. A problem with a detail has its error there,
+    /// except for an alert, whose detail describes its symptom.
+    pub(super) fn cause_without_error(&self) -> Option<&str> {
+        let has_error_in_detail = self.detail.is_some() && self.kind != ProblemKind::Alert;
+        has_error_in_detail.then_some(self.cause.as_str())
+    }
+
     /// Links the problem to the configured runbook for its kind. A problem of the kind `Alert` keeps its alert's runbook.
     pub(super) fn link_runbook(&mut self, alerts: &AlertsConfig) {
         if let Some(metric) = self.kind.runbook_metric() {
@@ -196,11 +237,7 @@ impl Problem {
 
     /// Returns the tone, which determines the color in which the problem is shown.
     pub fn tone(&self) -> Tone {
-        match self.severity {
-            Severity::Critical => Tone::Bad,
-            Severity::Warning => Tone::Warning,
-            Severity::Info => Tone::Plain,
-        }
+        tone_of(self.severity)
     }
 
     /// Converts the problem into a finding of `pgoutbox check`. That is at most a warning, because the command's exit code
@@ -217,6 +254,14 @@ impl Problem {
             Severity::Info => Finding::ok(subject, message),
             _ => Finding::warning(subject, message).fix(&self.fix),
         }
+    }
+}
+
+pub(super) fn tone_of(severity: Severity) -> Tone {
+    match severity {
+        Severity::Critical => Tone::Bad,
+        Severity::Warning => Tone::Warning,
+        Severity::Info => Tone::Plain,
     }
 }
 

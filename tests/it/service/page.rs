@@ -162,7 +162,7 @@ async fn standby_blocked_and_halted_states_are_shown_with_cause_and_fix() {
     browser.open(&web_ui_url(&settings)).await;
     browser.wait_for("#state", &["blocked"]).await;
     browser.wait_for("#sentence", &["he window is full"]).await;
-    browser.wait_for("#held", &["event", "see above"]).await;
+    browser.wait_for("#held", &["event"]).await;
     let problems = browser.wait_for("#now", &["no route matches"]).await;
     assert_eq!(problems.matches("no route matches").count(), 1, "{problems}");
     browser.wait_for("#parked li", &["events", "Retry", "Skip"]).await;

@@ -25,7 +25,10 @@ pub(super) async fn check(
         // replication subscription, in which case the relay moves none of its rows.
         let delay = status.overdue_message().or_else(|| status.subscription_notice());
         findings.push(match (error, delay) {
-            (Some((cause, Some(fix))), _) => Finding::warning(SUBJECT, cause).fix(fix),
+            (Some((cause, Some(fix))), _) => Finding {
+                held_column: status.held_column,
+                ..Finding::warning(SUBJECT, cause).fix(fix)
+            },
             (Some((cause, None)), _) | (None, Some(cause)) => Finding::warning(SUBJECT, cause),
             (None, None) => {
                 Finding::ok(SUBJECT, format!("`{}` has no overdue or failed events", table.name))

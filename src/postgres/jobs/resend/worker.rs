@@ -20,6 +20,8 @@ use crate::postgres::store::parked::{EPOCH_LOST, EpochHolder};
 use crate::postgres::store::resend_job::{self, JobState, ResendJob};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
+use crate::primitives::unit::counted;
+use crate::relay::report::journal::{Journal, Tone};
 use crate::relay::resend::{
     MAX_REPORTS, ReportSender, ResendOrder, ResendReport, Resender, WatchRequest,
 };
@@ -45,6 +47,7 @@ pub async fn start(
     config: &Config<PostgresConfig>,
     holder: EpochHolder,
     monitor_signal: ResendSignal,
+    journal: Journal,
 ) -> Result<Resender, Failure> {
     let source = &config.source;
     let slot = &holder.slot;
@@ -83,6 +86,7 @@ pub async fn start(
             reports,
             wake,
             monitor_signal,
+            journal,
         }
         .run()
     }))
@@ -106,6 +110,7 @@ struct ResendWorker {
     /// Is notified when an operator may have submitted or canceled a job.
     wake: Arc<Notify>,
     monitor_signal: ResendSignal,
+    journal: Journal,
 }
 
 impl ResendWorker {
@@ -222,6 +227,9 @@ impl ResendWorker {
                     &edits,
                 )
                 .await?;
+                if let Some(job) = &job {
+                    log_progress(&self.journal, self.last_saved_job.as_deref(), job);
+                }
                 self.last_saved_job = job;
                 machine.on_saved(state, Instant::now());
             }
@@ -242,6 +250,20 @@ impl ResendWorker {
             () = self.monitor_signal.0.notified(), if deadline.is_none() => self.machine.on_wake(),
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
         }
+    }
+}
+
+/// Adds the start and the end of `job` to the activity log. `last_saved` is the previous save.
+fn log_progress(journal: &Journal, last_saved: Option<&ResendJob>, job: &ResendJob) {
+    let before = last_saved.filter(|before| before.asked_at == job.asked_at);
+    if before.is_none() {
+        let events = counted(job.events, "event");
+        journal.log_activity(Tone::Plain, format!("a resend of {events} is running"));
+    }
+    if !job.is_open() && before.is_none_or(ResendJob::is_open) {
+        let outcome = if job.is_canceled { "was canceled" } else { "has ended" };
+        let sent = counted(job.progress.sent, "event");
+        journal.log_activity(Tone::Plain, format!("the resend {outcome} after {sent}"));
     }
 }
 

@@ -70,6 +70,9 @@ pub struct ScheduleStatus {
     pub subscription: Option<String>,
     /// The fix for the obstacle, or else for the failed rows.
     pub fix: Option<String>,
+    /// The [held column](Failure::with_held_column), if a column hold is the obstacle.
+    #[serde(skip)]
+    pub held_column: Option<String>,
 }
 
 /// The result of [`STATUS`], whose errors can quote a payload.
@@ -114,7 +117,8 @@ impl ScheduleStatus {
                 let table = schedule.name.to_string();
                 let known =
                     previous.iter().find(|it| it.table == table).cloned().unwrap_or_default();
-                Self { table, obstacle: Some(failure.to_string()), fix: None, ..known }
+                let obstacle = Some(failure.to_string());
+                Self { table, obstacle, fix: None, held_column: None, ..known }
             }));
         }
         all
@@ -211,6 +215,7 @@ impl ScheduleTable {
         Ok(ScheduleStatus {
             table: self.name.to_string(),
             fix: fix.or_else(|| counts.failure.as_ref().map(|_| self.retry_fix())),
+            held_column: obstacle.as_ref().and_then(Failure::held_column).map(str::to_owned),
             obstacle: obstacle.map(|it| it.to_string()),
             ..counts
         })

@@ -140,7 +140,7 @@ impl ScheduleTable {
     /// Returns why rows must wait, if a migration has removed a configured column of the outbox or made its name ambiguous.
     pub(super) fn column_hold(&self) -> Option<Failure> {
         let hold = self.described_outbox.as_ref()?.shape.bindings.hold.as_ref()?;
-        Some(self.obstacle_failure(&hold.message).fix(hold.fix.clone()))
+        Some(hold.explain(self.obstacle_failure(&hold.message)))
     }
 
     /// Returns a problem that keeps all rows from being moved, such as a missing privilege or mismatched columns.

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::is_unsendable;
 use super::round::ReadCursor;
+use crate::postgres::client::LOCK_NOT_AVAILABLE;
 use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::store::state::{Repair, State};
 use crate::postgres::table::Catalog;
@@ -30,6 +31,8 @@ const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
 /// A failure counts as recurring once this many retries have failed.
 const RETRIES_UNTIL_RECURRING: u32 = 3;
+/// A table that stays locked for longer than this needs an operator.
+const MAX_EXPECTED_LOCK: Duration = Duration::from_secs(300);
 
 /// The state of each table, by OID. A table without an entry has the default state.
 #[derive(Debug, Default)]
@@ -66,6 +69,7 @@ enum TableHealth {
     FailedOnce,
     Suspended {
         failure: Failure,
+        since: Instant,
         /// How many retries have failed in a row.
         retries: u32,
         /// The time of the next retry.
@@ -183,6 +187,12 @@ impl PolledTable {
         matches!(self.health, TableHealth::Suspended { .. })
     }
 
+    /// Whether the table is suspended for a lock that may still be that of an ordinary migration.
+    pub(super) fn is_briefly_locked(&self, now: Instant) -> bool {
+        let TableHealth::Suspended { failure, since, .. } = &self.health else { return false };
+        failure.error_code() == Some(LOCK_NOT_AVAILABLE) && now < *since + MAX_EXPECTED_LOCK
+    }
+
     pub(super) fn forget_failures(&mut self) {
         self.health = TableHealth::Readable;
     }
@@ -195,13 +205,13 @@ impl PolledTable {
         is_named: bool,
         now: Instant,
     ) -> AfterFailedRead {
-        let retries = match self.health {
+        let (retries, since) = match self.health {
             TableHealth::Readable => {
                 self.health = TableHealth::FailedOnce;
                 return AfterFailedRead::Retry;
             }
-            TableHealth::FailedOnce => 0,
-            TableHealth::Suspended { retries, .. } => retries,
+            TableHealth::FailedOnce => (0, now),
+            TableHealth::Suspended { retries, since, .. } => (retries, since),
         };
 
         // A table that only matches a pattern is suspended even after a lasting failure, so that the other tables continue. The
@@ -213,6 +223,7 @@ impl PolledTable {
 
         self.health = TableHealth::Suspended {
             failure: failure.clone(),
+            since,
             retries: retries + 1,
             until: now + RETRY_BACKOFF.jittered_delay(retries),
         };
@@ -291,6 +302,17 @@ mod tests {
         table.forget_failures();
         assert!(!table.was_suspended());
         assert_eq!(table.on_failed_read(&locked(), IS_NAMED, now), Retry);
+    }
+
+    #[test]
+    fn a_lock_is_brief_only_for_a_while() {
+        let mut table = PolledTable::default();
+        let start = Instant::now();
+        for now in [start, start, start + MAX_EXPECTED_LOCK / 2] {
+            table.on_failed_read(&locked(), IS_NAMED, now);
+        }
+        assert!(table.is_briefly_locked(start + MAX_EXPECTED_LOCK / 2));
+        assert!(!table.is_briefly_locked(start + MAX_EXPECTED_LOCK));
     }
 
     #[test]

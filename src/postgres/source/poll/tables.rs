@@ -186,12 +186,24 @@ impl Poller {
             }
             AfterFailedRead::StaySuspended => {}
         }
+        let is_briefly_locked = polled.is_briefly_locked(Instant::now());
 
         if self.feed.ledger.state.pin_of(table.oid).is_none() {
+            let reason = if is_briefly_locked {
+                "polling is suspended after a lock timeout"
+            } else {
+                "polling is suspended"
+            };
             // With `Repair::Poll`, ordinary polling removes the pin once it has caught up, and no backfill is needed.
-            self.pin(table.oid, Repair::Poll, "polling is suspended");
+            self.pin(table.oid, Repair::Poll, reason);
         }
-        self.record_pin_error(table.oid, &failure);
+        // A stored error makes the gap one that needs an operator. A backfill and the creation of a
+        // slot depend on that error, so only ordinary polling omits it.
+        let is_polled = self.polling.source.mode == SourceMode::Table
+            && matches!(self.plan_for(table), TablePlan::Poll);
+        if !(is_briefly_locked && is_polled) {
+            self.record_pin_error(table.oid, &failure);
+        }
         Ok(())
     }
 

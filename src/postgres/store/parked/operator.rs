@@ -31,7 +31,8 @@ pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.parked`";
 pub(super) const SUMMARY_COLUMNS: &str = "\
 id, fate, sink, destination, array_to_string(key, '/', '') AS key, event_type, table_schema AS schema,
 table_name AS table, commit_lsn, ordinal, committed_at, code, reason, fix, attempts, first_tried_at,
-last_tried_at, parked_at, skipped_at, skipped_by, skip_reason, size AS bytes,
+last_tried_at, parked_at, skipped_at, skipped_by, skip_reason,
+size + (SELECT coalesce(sum(omitted), 0)::bigint FROM unnest(column_lengths) AS omitted) AS bytes,
 class IS NOT DISTINCT FROM 'poison' AS is_poison";
 
 /// An SQL expression for `schema.table`. A logical message has no schema, and yields only its prefix.

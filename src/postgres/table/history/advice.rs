@@ -98,7 +98,7 @@ pub(super) fn hold(
     };
     let may_be_typo =
         problems.iter().any(|(_, problem)| matches!(problem, ColumnProblem::Unknown { .. }));
-    Some(ColumnHold { message, fix, may_be_typo })
+    Some(ColumnHold { column: format!("{table}.{name}"), message, fix, may_be_typo })
 }
 
 /// Changes `proposal` so that it resolves `problem` for the configured `name`.
@@ -239,6 +239,7 @@ pub(super) fn unfilled_key(
     let table = TableName::from(config);
     let apply = apply_setting(config, proposal);
     ColumnHold {
+        column: format!("{table}.{new}"),
         message: format!(
             "a row of table `{table}` fills `{old}`, but not the new key column `{new}`"
         ),
@@ -256,6 +257,7 @@ pub(super) fn different_key(config: &TableConfig, new: &str, old: &str) -> Colum
     let table = TableName::from(config);
     let apply = accept_rows(config, &[new]);
     ColumnHold {
+        column: format!("{table}.{new}"),
         message: format!("a row of table `{table}` has a key in `{new}` that differs from `{old}`"),
         fix: format!("to send such rows as they are, {apply}{CHANGED_KEY_WARNING}"),
         may_be_typo: false,

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
-use crate::relay::report::state::{BlockedDestination, State};
+use crate::relay::report::state::BlockedDestination;
 
 /// The status lists at most this many blocked destinations per sink.
 const MAX_LISTED_DESTINATIONS: usize = 100;
@@ -107,18 +107,6 @@ impl BlockedDestinations {
             .map(Failure::to_string)
     }
 
-    /// The relay's state if the whole sink is blocked, and otherwise `None`. A failure that will not end by itself makes
-    /// the state `Halted`.
-    pub fn state(&self) -> Option<State> {
-        let failure = self.sink_failure()?;
-        let reason = format!("sink `{}`: {failure}", self.sink_name);
-        let fix = failure.known_fix().map(str::to_owned);
-        Some(match failure.class() {
-            FailureClass::Transient => State::Blocked { reason },
-            _ => State::Halted { reason, fix },
-        })
-    }
-
     /// Lists the blocked destinations for the status.
     pub fn list(&self) -> Vec<BlockedDestination> {
         let listed =
@@ -152,18 +140,17 @@ mod tests {
         let mut blocked = BlockedDestinations::new("tasks".to_owned());
         // A fixable failure is one that an operator must fix.
         add(&mut blocked, Some("a"), Failure::fixable("not allowed"));
-        assert!(blocked.state().is_none() && blocked.has_destinations());
+        assert!(blocked.sink_failure().is_none() && blocked.has_destinations());
         assert_eq!(blocked.reason("a").as_deref(), Some("not allowed"));
         assert_eq!(blocked.reason("b"), None);
 
         add(&mut blocked, None, Failure::transient("no connection"));
-        let reason = "sink `tasks`: no connection".to_owned();
-        assert_eq!(blocked.state(), Some(State::Blocked { reason }));
+        assert!(blocked.sink_failure().is_some());
         assert_eq!(blocked.reason("b").as_deref(), Some("no connection"));
         assert_eq!(blocked.list().len(), 2);
         blocked.remove(&None);
         blocked.remove(&Some("a".to_owned()));
-        assert!(blocked.state().is_none() && blocked.list().is_empty());
+        assert!(blocked.sink_failure().is_none() && blocked.list().is_empty());
     }
 
     #[test]

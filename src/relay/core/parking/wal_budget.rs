@@ -91,7 +91,7 @@ impl Parker {
         let events = self.queues.held_events().map(|it| &it.event).chain(with_sinks);
         let lacks_store = !self.has_store() || self.queues.write_failure().is_some();
         // An obstacle is a reason why parking cannot release the WAL. An event that halts the relay stays unsettled regardless.
-        let obstacle = if self.queues.halted_state().is_some() {
+        let obstacle = if self.queues.has_halting_events() {
             Some(BudgetState::Halted)
         } else if lacks_store {
             Some(BudgetState::StoreUnavailable)

@@ -29,6 +29,7 @@ use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::{BEHIND_EARLIER_EVENT, Failure, FailureScope};
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::parked::grouping_code;
 use crate::routing::{Destination, SinkIndex};
 
 const BACKOFF: BackoffPolicy =
@@ -261,7 +262,9 @@ impl FailureGroups {
 
     pub(super) fn find(&self, cause: &Cause) -> Option<GroupId> {
         let find_by_destination = |name: &str| {
-            self.by_cause.get(&(cause.sink, name.to_owned(), error_code(&cause.failure))).copied()
+            self.by_cause
+                .get(&(cause.sink, name.to_owned(), grouping_code(&cause.failure)))
+                .copied()
         };
         match find_by_destination(&cause.destination) {
             // The groups beyond the limit have no destination.
@@ -277,7 +280,7 @@ impl FailureGroups {
         }
         self.last_id.0 += 1;
         self.by_cause.insert(
-            (cause.sink, cause.destination.clone(), error_code(&cause.failure)),
+            (cause.sink, cause.destination.clone(), grouping_code(&cause.failure)),
             self.last_id,
         );
 
@@ -299,7 +302,7 @@ impl FailureGroups {
 
     /// Counts a rejection by a destination towards [`MAX_REJECTIONS`]. `id` is the group of the rejected key.
     pub(super) fn count_rejection(&mut self, destination: (SinkIndex, Destination), id: GroupId) {
-        let code = error_code(&self.get_mut(id).cause.failure);
+        let code = grouping_code(&self.get_mut(id).cause.failure);
         let streak = self.rejections.entry(destination).or_default();
         let count = if streak.code == code { streak.count + 1 } else { 1 };
         *streak = RejectionStreak { count, code, group: id };
@@ -364,9 +367,4 @@ impl FailureGroups {
 pub fn waiting_behind_failure() -> Failure {
     Failure::transient("an earlier event with the same ordering key was rejected")
         .code(BEHIND_EARLIER_EVENT)
-}
-
-/// The error code by which a failure is grouped, with a generic one if it has none.
-pub(super) fn error_code(failure: &Failure) -> String {
-    failure.error_code().unwrap_or("refused").to_owned()
 }

@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::groups::{FailureGroup, error_code};
+use super::groups::FailureGroup;
 use super::retries::{KeyRetry, RetryKind};
 use super::{Cause, GroupId, HeldEvent, Queues};
 use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Failure, FailureClass};
-use crate::relay::parked::{ParkedState, may_skip};
+use crate::relay::parked::{ParkedState, grouping_code, may_skip, outlasts_outage};
 use crate::relay::report::state::{
-    BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, State, show_or_skip_fix,
+    BlockedDestination, HaltedEvent, ObstacleStatus, ParkedStatus, ReportedFailure, Statement,
+    join_fixes, show_or_skip_fix,
 };
 use crate::routing::{Destination, SinkIndex};
 
@@ -47,8 +48,17 @@ struct HaltingEvent<'a> {
     /// The event's sequence number, for sorting. It is 0 if it is unknown.
     number: u64,
     id: &'a str,
+    sink: Option<SinkIndex>,
     destination: &'a str,
     failure: &'a Failure,
+}
+
+/// What a held event waits for.
+pub enum HeldFor<'a> {
+    /// A failure, which was first seen for `event` and its `destination`.
+    Failure { event: &'a str, destination: &'a str, failure: &'a Failure },
+    /// Something that is no failure, such as a pause. The text describes it.
+    Wait(String),
 }
 
 impl Queues {
@@ -178,13 +188,16 @@ impl Queues {
     /// Lists the halting events, oldest first.
     fn halting_events(&self) -> Vec<HaltingEvent<'_>> {
         let mut halting: Vec<_> = self
-            .held_events()
-            .filter(|event| event.state == ParkedState::Halted)
-            .filter_map(|event| {
+            .held
+            .iter()
+            .flat_map(|(queue, held)| held.events.iter().map(|event| (queue.sink, event)))
+            .filter(|(_, event)| event.state == ParkedState::Halted)
+            .filter_map(|(sink, event)| {
                 let failure = &event.rejection.as_ref()?.failure;
                 Some(HaltingEvent {
                     number: event.number,
                     id: &event.id,
+                    sink,
                     destination: &event.destination,
                     failure,
                 })
@@ -204,6 +217,7 @@ impl Queues {
                 halting.push(HaltingEvent {
                     number: 0,
                     id: &cause.event_id,
+                    sink: cause.sink,
                     destination: &cause.destination,
                     failure: &cause.failure,
                 });
@@ -226,50 +240,54 @@ impl Queues {
             .collect()
     }
 
-    /// The relay's state if there are halting events, with a reason that names a few of them. It is `Blocked` if all the
-    /// events have transient failures, which need no operator, and `Halted` otherwise.
-    pub fn halted_state(&self) -> Option<State> {
+    pub fn has_halting_events(&self) -> bool {
+        !self.halting_events().is_empty()
+    }
+
+    /// Whether any halting event needs an operator, because its failure is not transient.
+    pub fn halts_for_operator(&self) -> bool {
+        self.halting_events().iter().any(|event| event.failure.class() != FailureClass::Transient)
+    }
+
+    /// Names a few of the halting events with their failures, and counts the others.
+    pub fn describe_halting_events(
+        &self,
+        sink_name: impl Fn(Option<SinkIndex>) -> String,
+    ) -> Vec<Statement> {
         let mut halting = self.halting_events();
         // Move the transient failures to the end, so that they cannot hide an event that needs an operator.
         halting.sort_by_key(|event| event.failure.class() == FailureClass::Transient);
         let more = halting.len().saturating_sub(MAX_NAMED_EVENTS);
         halting.truncate(MAX_NAMED_EVENTS);
-        if halting.is_empty() {
-            return None;
-        }
 
-        let sentence = |halting_event: &HaltingEvent<'_>| {
-            let HaltingEvent { id: event, destination, failure, .. } = *halting_event;
+        let mut statements = Vec::new();
+        let mut has_suggested_skip = false;
+        for HaltingEvent { id, sink, destination, failure, .. } in halting {
             // `label` shortens the name for display. The name is empty if the destination is unknown.
             let to = match Destination::label(destination) {
                 "" => String::new(),
                 name => format!(" to `{name}`"),
             };
-            format!("event `{event}` cannot be delivered{to}: {failure}")
-        };
-        let mut reasons: Vec<String> = halting.iter().map(sentence).collect();
-        if more > 0 {
-            reasons.push(format!("{more} more (`{PARKED_LIST}`)"));
-        }
-        let reason = reasons.join("; ");
-        if halting.iter().all(|event| event.failure.class() == FailureClass::Transient) {
-            return Some(State::Blocked { reason });
-        }
-
-        let mut fixes: Vec<String> = Vec::new();
-        let known_fixes = halting.iter().filter_map(|event| fix_for(event.failure));
-        let first_skippable = halting.iter().find(|event| may_skip(event.failure));
-        let how_to_skip = first_skippable.map(|event| show_or_skip_fix(event.id));
-        for fix in known_fixes.chain(how_to_skip) {
-            if !fixes.contains(&fix) {
-                fixes.push(fix);
+            let mut fixes = Vec::from_iter(fix_for(failure));
+            if may_skip(failure) && !has_suggested_skip {
+                fixes.push(show_or_skip_fix(id));
+                has_suggested_skip = true;
             }
+            let reported = ReportedFailure {
+                fix: join_fixes(fixes),
+                ..ReportedFailure::of_delivery(&sink_name(sink), Some(destination), failure)
+            };
+            statements
+                .push(Statement::new(format!("event `{id}` cannot be delivered{to}"), reported));
         }
-        Some(State::Halted { reason, fix: Some(fixes.join("; ")) })
+        if more > 0 {
+            statements.push(Statement::new(format!("{more} more (`{PARKED_LIST}`)"), None));
+        }
+        statements
     }
 
-    /// Finds the held event with this sequence number. Returns it, its sink if it has a route, and the reason why it waits.
-    pub fn find_held(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, String)> {
+    /// Finds the held event with this sequence number. Returns it, its sink if it has a route, and what it waits for.
+    pub fn find_held(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, HeldFor<'_>)> {
         let (id, event) = self.held.iter().find_map(|(id, held)| Some((id, held.find(number)?)))?;
 
         // A dead letter has no group, and waits only for room in the store.
@@ -279,17 +297,20 @@ impl Queues {
             && self.group_of(*id).is_some_and(|group| self.groups.is_catching_up(group));
         // Show the event's own failure if the event is at fault or has no group. Otherwise, the group says more about what
         // the event is waiting for now.
-        let reason = match (own_failure, cause) {
-            (Some(own_failure), cause) if cause.is_none() || own_failure.is_caused_by_event() => {
-                own_failure.to_string()
+        let held_for = match (own_failure, cause) {
+            (Some(failure), cause) if cause.is_none() || failure.is_caused_by_event() => {
+                HeldFor::Failure { event: &event.id, destination: &event.destination, failure }
             }
-            _ if is_catching_up => "waiting for its key's turn in the catch-up".to_owned(),
-            (_, Some(Cause { event_id: first, failure, .. })) if *first != event.id => {
-                format!("waiting on the failure first seen for event `{first}`: {failure}")
+            _ if is_catching_up => {
+                HeldFor::Wait("waiting for its key's turn in the catch-up".to_owned())
             }
-            (_, cause) => cause.map(|it| it.failure.to_string()).unwrap_or_default(),
+            (_, Some(cause)) if cause.is_pause() => HeldFor::Wait(cause.failure.to_string()),
+            (_, Some(Cause { event_id, destination, failure, .. })) => {
+                HeldFor::Failure { event: event_id, destination, failure }
+            }
+            (_, None) => HeldFor::Wait(String::new()),
         };
-        Some((event, id.sink, reason))
+        Some((event, id.sink, held_for))
     }
 }
 
@@ -322,7 +343,7 @@ fn describe_group(
     ObstacleStatus {
         sink: sink.map(sink_name).unwrap_or_default(),
         destination,
-        code: error_code(&failure),
+        code: grouping_code(&failure),
         reason: failure.to_string(),
         fix,
         since,
@@ -336,6 +357,9 @@ fn describe_group(
         parked: counts.stored_events,
         halts: counts.is_halted,
         catching_up,
+        can_skip: may_skip(&failure) && !catching_up && !is_held_up_by_store,
+        outlasts_outage: outlasts_outage(&failure),
+        held_column: failure.held_column().map(str::to_owned),
     }
 }
 
@@ -460,10 +484,9 @@ mod tests {
             queues.held.entry(queue).or_default().insert(event);
         }
 
-        let Some(State::Halted { reason, .. }) = queues.halted_state() else {
-            panic!("the relay is not halted")
-        };
-        assert!(reason.contains("invalid record"), "{reason}");
+        assert!(queues.halts_for_operator());
+        let first = queues.describe_halting_events(|_sink| String::new()).remove(0);
+        assert_eq!(first.failure.unwrap().error, "invalid record");
     }
 
     #[test]

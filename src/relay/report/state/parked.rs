@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::ReportedFailure;
 use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
@@ -16,8 +17,7 @@ use crate::primitives::unit::counted;
 pub struct ParkedStatus {
     /// The number of events in the table that are still to be sent.
     pub events: u64,
-    /// The number of other events that count towards the table's limits: dead letters, and delivered events whose rows are
-    /// not deleted yet.
+    /// The number of dead events in the table, which count towards its limits too.
     pub settled: u64,
     /// The total size of the events that `events` and `settled` count.
     pub bytes: u64,
@@ -69,6 +69,13 @@ pub struct ObstacleStatus {
     pub halts: bool,
     /// Whether the destination accepts events again, and the backlog is being delivered. `reason` then describes the past.
     pub catching_up: bool,
+    /// Whether the event itself is the problem, so that skipping it would help.
+    pub can_skip: bool,
+    /// Whether the failure would keep the events waiting even if their sink were reachable.
+    pub outlasts_outage: bool,
+    /// The [held column](crate::primitives::failure::Failure::with_held_column), if there is one.
+    #[serde(skip)]
+    pub held_column: Option<String>,
 }
 
 impl ParkedStatus {
@@ -93,8 +100,8 @@ impl ParkedStatus {
     }
 
     /// Returns the main cause and the total, as in ``topic `a` does not exist: 27 events are parked``, or `None` if
-    /// there is no obstacle.
-    pub fn summary(&self) -> Option<String> {
+    /// there is no obstacle. `is_lower_bound` says that further events may be unread.
+    pub fn summary(&self, is_lower_bound: bool) -> Option<String> {
         let main = self.main_obstacle()?;
         // The events can be counted in two ways, and either can be too low, so the higher count is used. The list of obstacles
         // may be truncated, and `events + waiting` omits held events while they are being retried.
@@ -109,7 +116,9 @@ impl ParkedStatus {
         };
         let are = if total == 1 { "is" } else { "are" };
         let state = if self.events < total { "waiting" } else { "parked" };
-        Some(format!("{}: {} {are} {state}{others}", main.reason, counted(total, "event")))
+        let at_least = if is_lower_bound { "at least " } else { "" };
+        let events = counted(total, "event");
+        Some(format!("{}: {at_least}{events} {are} {state}{others}", main.reason))
     }
 
     /// Returns the number of events that count towards `max_events`: those still to be sent, and the settled ones.
@@ -126,10 +135,22 @@ impl ParkedStatus {
 }
 
 impl ObstacleStatus {
-    /// Describes the obstacle, as in
-    /// ``43 events with 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON``.
+    pub fn failure(&self) -> ReportedFailure {
+        ReportedFailure::new(&self.reason, self.fix.clone())
+            .with_destination(&self.sink, Some(&self.destination), &self.code)
+            .with_held_column(self.held_column.as_deref())
+    }
+
+    /// Describes the waiting events, and then the reason unless that is past.
     pub fn describe(&self, now: Timestamp) -> String {
-        let Self { events, parked, keys, since, reason, halts, .. } = self;
+        let events = self.describe_events(now);
+        if self.catching_up { events } else { format!("{events}: {}", self.reason) }
+    }
+
+    /// Describes the waiting events, as in
+    /// ``43 events with 2 keys have been parked since 10:41 UTC, starting with event `7` ``.
+    pub fn describe_events(&self, now: Timestamp) -> String {
+        let Self { events, parked, keys, since, halts, .. } = self;
         let mut text = counted(*events, "event");
         // The number of keys is left out if it equals the number of events.
         if keys < events {
@@ -153,16 +174,16 @@ impl ObstacleStatus {
             event if *events == 1 => format!(" (event `{event}`)"),
             event => format!(", starting with event `{event}`"),
         };
-        format!("{text} {have} {state} since {}{first}: {reason}", since.format_to_minute(now))
+        format!("{text} {have} {state} since {}{first}", since.format_to_minute(now))
     }
 
     /// Returns what an operator should do. That is normally the obstacle's fix, after which the relay continues automatically.
     /// A fix is missing only if the event itself is invalid, and the advice is then to inspect and skip the oldest event.
     pub fn remediation(&self) -> String {
         let Some(fix) = &self.fix else { return show_or_skip_fix(&self.event) };
-        if fix.ends_with("or skip the event") && !self.event.is_empty() {
+        if self.can_skip && !self.event.is_empty() {
             let skip = PARKED_SKIP.with_args(["--id", self.event.as_str()]);
-            return format!("{fix}: `{skip} --reason 'WHY'`");
+            return format!("{fix}; to skip the event: `{skip} --reason 'WHY'`");
         }
         fix.clone()
     }
@@ -191,10 +212,10 @@ mod tests {
         let obstacles = [("a", 1), ("b", 3), ("c", 5), ("b", 4), ("d", 2)].map(obstacle).into();
         let parked = ParkedStatus { events: 18, waiting: 2, obstacles, ..ParkedStatus::default() };
         assert_eq!(
-            parked.summary().unwrap(),
+            parked.summary(/* is_lower_bound */ false).unwrap(),
             "`b` is missing: 20 events are waiting, 8 of them for other causes"
         );
-        assert_eq!(ParkedStatus::default().summary(), None);
+        assert_eq!(ParkedStatus::default().summary(/* is_lower_bound */ false), None);
     }
 
     const MINUTE_MICROS: i64 = 60_000_000;
@@ -240,6 +261,18 @@ mod tests {
         let fix = "kafka-topics.sh --create".to_owned();
         let obstacle = ObstacleStatus { fix: Some(fix.clone()), ..obstacle };
         assert_eq!(obstacle.remediation(), fix);
+    }
+
+    #[test]
+    fn the_command_to_skip_an_event_does_not_depend_on_the_wording_of_its_fix() {
+        for fix in ["raise the limit", "raise the limit, or skip the event"] {
+            for can_skip in [false, true] {
+                let fix = Some(fix.to_owned());
+                let event = "7".to_owned();
+                let obstacle = ObstacleStatus { fix, can_skip, event, ..obstacle(1, 1, 1) };
+                assert_eq!(obstacle.remediation().contains("parked skip --id 7"), can_skip);
+            }
+        }
     }
 
     #[test]

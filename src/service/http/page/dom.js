@@ -2,6 +2,10 @@
 
 export const find = (selector, within = document) => within.querySelector(selector);
 
+// Escapes the characters that change the direction of text, which could otherwise reverse the rest
+// of a sentence.
+const escapeDirection = (text) => text.replace(/\p{Bidi_Control}/gu, (it) => `\\u{${it.codePointAt(0).toString(16)}}`);
+
 // An element with attributes and children; a child may be a text, and `null` is none.
 export function make(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
@@ -9,7 +13,7 @@ export function make(tag, attributes = {}, ...children) {
     if (name === "onclick") element.addEventListener("click", value);
     else if (value !== null) element.setAttribute(name, value);
   }
-  element.append(...children.filter((child) => child !== null));
+  element.append(...children.filter((child) => child !== null).map((child) => (typeof child === "string" ? escapeDirection(child) : child)));
   return element;
 }
 
@@ -29,28 +33,18 @@ const pieces = (text) => text.split("`").map((part, index) => ({ code: index % 2
 
 const hasOpenQuote = (code) => /['"]/.test(code.replace(/\\.|'[^']*'|"[^"]*"/gs, ""));
 
-export const prose = (text) => pieces(text).map((it) => (it.code ? make("code", {}, it.text) : it.text));
+export const prose = (text) => pieces(text).map((it) => (it.code ? make("code", {}, it.text) : escapeDirection(it.text)));
 
 export const write = (element, text) => show(element, text, () => prose(text));
 
-// What to type: each command on a line of its own, with a button that copies it. A single word is only a name.
+// What to type: one sentence, in which each command has a button that copies it. A single word is only a name.
 // Pass only fixes: reasons quote row text, and go through `prose`.
 export function fix(text) {
   const all = pieces(text);
   // An unpaired backtick, or one inside quotes, came from data. Where a command ends is then unknown: offer none.
   if (all.at(-1).code || all.some((it) => it.code && hasOpenQuote(it.text))) return [make("span", {}, text)];
-  const parts = [];
-  for (const it of all.filter((piece) => piece.text)) {
-    if (it.code && /\s/.test(it.text)) {
-      parts.push(command(it.text));
-    } else {
-      // What joins two commands in a sentence is needless between two lines.
-      const text = parts.at(-1)?.tagName === "DIV" ? it.text.replace(/^[;,]\s*/, "") : it.text;
-      if (parts.at(-1)?.tagName !== "SPAN") parts.push(make("span"));
-      parts.at(-1).append(it.code ? make("code", {}, it.text) : text);
-    }
-  }
-  return parts;
+  const codeOrCommand = (code) => (/\s/.test(code) ? command(code) : make("code", {}, code));
+  return all.filter((it) => it.text).map((it) => (it.code ? codeOrCommand(it.text) : escapeDirection(it.text)));
 }
 
 function command(text) {
@@ -60,7 +54,7 @@ function command(text) {
     setTimeout(() => (button.textContent = "Copy"), 2000);
   };
   const button = make("button", { type: "button", onclick: copy, "data-key": text, "aria-label": `Copy ${text}` }, "Copy");
-  return make("div", { class: "command" }, make("code", {}, text), button);
+  return make("span", { class: "command" }, make("code", {}, text), button);
 }
 
 // Returns whether it copied. The Clipboard API is missing on plain HTTP and may be denied; copying a selection still works.

@@ -2,11 +2,12 @@
 
 import { chart } from "./chart.js";
 import { ask } from "./console/api.js";
+import { currentError, describeParked, entriesWithoutRow, topEntries } from "./console/causes.js";
 import { displayConsole } from "./console/main.js";
-import { currentError, shortenerBelowDestinations, withoutRepetition } from "./console/repetition.js";
-import { PAUSED_CODE, sinkState, verdict } from "./console/summary.js";
+import { counted } from "./console/render.js";
+import { PAUSED_CODE, sinkState, verdict, waitingCount } from "./console/summary.js";
 import { bytes, clock, duration, find, fix, make, prose, rate, show, toned, write } from "./dom.js";
-import { displayAlerts, displayProblems, displayShards } from "./problems.js";
+import { displayAlerts, displayProblems, displayShards, entryRow } from "./problems.js";
 
 const EVERY = 1000;
 const HOUR_EVERY = 10_000;
@@ -100,23 +101,29 @@ function display(said) {
   find("#name").textContent = said.name;
   find("#version").textContent = `pgoutbox ${said.version}`;
   for (const part of [find("#room"), charts[0].figure, find("#trace")]) part.hidden = Boolean(said.group);
-  const brief = withoutRepetition(said);
-  const shorten = shortenerBelowDestinations(said);
-  displayHeadline(brief.headline, said.now, verdict(said));
-  displayProblems(brief);
+  displayHeadline(said.headline, said.now, verdict(said));
+  displayProblems(said);
   displayAlerts(said);
   displayShards(said);
-  displayGaps(brief);
-  displayPosition(said, shorten);
+  displayGaps(said);
+  displayPosition(said);
   displaySinks(said);
   displayEvents(said.events);
-  displayParked(brief);
+  displayParked(said);
   displayConsole(said);
   displayCheck(said.check);
-  happened = [...said.happened.reverse(), ...happened].slice(0, MOST_ROWS);
-  show(find("#happened ol"), [happened, happened.map((it) => shorten(it.text))], () =>
-    happened.map((it) => toned(it.tone, make("time", { datetime: it.at }, clock(it.at)), make("span", {}, ...prose(shorten(it.text))))));
+  displayActivity(said.happened, topEntries(said).length > 0);
   if (said.hour) charts.forEach((it) => it.show(said.hour));
+}
+
+// While the top of the page states errors, the log shows its own only on request.
+function displayActivity(news, hasProblems) {
+  happened = [...news.reverse(), ...happened].slice(0, MOST_ROWS);
+  const text = (it) => (hasProblems && it.brief
+    ? make("details", {}, make("summary", {}, ...prose(it.brief)), ...prose(it.text))
+    : make("span", {}, ...prose(it.text)));
+  show(find("#happened ol"), [happened, hasProblems], () =>
+    happened.map((it) => toned(it.tone, make("time", { datetime: it.at }, clock(it.at)), text(it))));
 }
 
 function displayHeadline({ state, tone, text, fix: toType, since }, now, flow) {
@@ -132,7 +139,7 @@ const displayFix = (text) => show(find("#fix"), text, () => (text ? [make("b", {
 
 function displayAbsence({ message, fix: toType }) {
   document.body.classList.add("away");
-  displayProblems({ problems: [] });
+  displayProblems({ attention: [] });
   document.title = "no response – pgoutbox";
   find("#now").dataset.tone = "bad";
   find("#state b").textContent = "no response";
@@ -142,8 +149,7 @@ function displayAbsence({ message, fix: toType }) {
 }
 
 function displayGaps({ gaps, more_gaps: more }) {
-  // A single gap is fully described as a problem.
-  find("#gaps").hidden = gaps.length < 2;
+  find("#gaps").hidden = !gaps.length;
   show(find("#gaps ul"), [gaps, more], () => [
     ...gaps.map((it) => toned(it.tone, make("div", {}, make("p", {}, ...prose(it.text)),
       it.fix ? make("div", { class: "fix" }, ...fix(it.fix)) : null))),
@@ -151,13 +157,13 @@ function displayGaps({ gaps, more_gaps: more }) {
   ]);
 }
 
-function displayPosition({ lines, room, unsettled_events: unsettled }, shorten) {
+function displayPosition({ lines, room, unsettled_events: unsettled }) {
   const labelled = [];
   for (const line of lines) labelled.push({ ...line, label: line.label || labelled.at(-1)?.label });
   const put = (selector, label, text) => {
     const found = labelled.find((line) => line.label === label);
     find(selector).dataset.tone = found?.tone ?? "plain";
-    write(find(selector), text ?? shorten(found?.text ?? "–"));
+    write(find(selector), text ?? found?.text ?? "–");
   };
   const polls = labelled.some((line) => line.label === "tables");
   find("#room dt").textContent = polls ? "Backlog in the tables" : "Time until the WAL limit";
@@ -185,30 +191,31 @@ function displaySinks(said) {
   const { sinks, traffic, now } = said;
   const age = (time) => (time ? duration((Date.parse(now) - Date.parse(time)) / 1000) : "–");
   const row = (kind, name, tone, it, error) => {
-    const cells = [["Rate", it ? rate(it.rate) : "–"], ["Waiting", it?.waiting ?? "–"], ["Oldest", age(it?.oldest)],
-      ["p99", it?.p99 == null ? "–" : duration(it.p99)], ["Current error", currentError(it, error, said)]];
+    const cells = [["Rate", it ? rate(it.rate) : "–"], ["Waiting", it ? waitingCount(it.waiting, said) : "–"], ["Oldest", age(it?.oldest)],
+      ["p99", it?.p99 == null ? "–" : duration(it.p99)], ["Current error", error]];
     return make("tr", { role: "row", class: kind },
       make("th", { role: "rowheader", scope: "row", "data-tone": tone }, ...name),
       ...cells.map(([label, text]) => make("td", { role: "cell", "data-label": label }, ...prose(`${text}`))));
   };
-  show(find("#sinks tbody"), [sinks, traffic, said.paused, said.parked, said.problems, traffic.map((it) => currentError(it, undefined, said))], () =>
+  show(find("#sinks tbody"), [sinks, traffic, said.paused, said.parked, said.attention, said.window_at_limit, traffic.map((it) => currentError(it, false, it.sink, said))], () =>
     sinks.flatMap((sink) => {
       const own = traffic.filter((it) => it.sink === sink.name);
       const whole = sink.blocked.find((it) => it.destination === null);
       const isOpen = (destination) => sink.open_breakers?.some((it) => it.destination === destination);
       const label = (destination) => destinationLabel(destination) + (isOpen(destination) ? " (circuit breaker open)" : "");
+      const errorOf = (it, blocked) => currentError(it, Boolean(blocked), sink.name, said);
       const state = sinkState(sink, said);
       const name = [make("span", { class: "mark", "aria-hidden": "true" }), make("b", {}, sink.name), ` ${state.text}`];
       const rows = own.filter((it) => it.destination !== null).map((it) => {
         const blocked = sink.blocked.find((other) => other.destination === it.destination);
         const mark = make("span", { class: "mark", "aria-hidden": "true" });
-        return row("destination", [mark, label(it.destination)], blocked ? "warning" : "plain", it, blocked?.reason);
+        return row("destination", [mark, label(it.destination)], blocked ? "warning" : "plain", it, errorOf(it, blocked));
       });
       const listed = new Set(own.map((it) => it.destination));
       const others = sink.blocked.filter((it) => it.destination !== null && !listed.has(it.destination)).slice(0, 20);
-      const silent = others.map((it) => row("destination", [make("span", { class: "mark" }), label(it.destination)], "warning", null, it.reason));
+      const silent = others.map((it) => row("destination", [make("span", { class: "mark" }), label(it.destination)], "warning", null, errorOf(null, it)));
       const sum = own.find((it) => it.destination === null);
-      return [row("sink", name, state.tone, sum, whole?.reason), ...rows, ...silent];
+      return [row("sink", name, state.tone, sum, errorOf(sum, whole)), ...rows, ...silent];
     }));
 }
 
@@ -249,6 +256,8 @@ function displayTrace(traced) {
   displayEvents([]);
 }
 
+const columnValue = ({ value, omitted_bytes: omitted }) => (omitted ? `${bytes(omitted)}, too large to be kept` : value);
+
 // Names and values that describe the first event of a cause.
 async function parkedFacts({ event, text }) {
   const { events: found, message } = await ask(`parked/event?id=${encodeURIComponent(event)}`).catch((error) => error);
@@ -256,11 +265,17 @@ async function parkedFacts({ event, text }) {
   return found.flatMap((it) => [
     ["Type", it.event_type], ["Ordering key", it.key], ["Table", [it.schema, it.table].filter(Boolean).join(".")],
     ["Destination", destinationLabel(it.destination)], ["Committed", new Date(it.committed_at).toLocaleString("en-GB")],
-    ["Size", bytes(it.bytes)], ["Cause", it.reason], ...it.columns.map((column) => [column.name, column.value]),
+    ["Size", bytes(it.bytes)], ["Cause", it.reason], ...it.columns.map((column) => [column.name, columnValue(column)]),
   ]).filter(([, value]) => value);
 }
 
-function displayParked({ parked, more_parked: more }) {
+function describeNothingParked({ headline, dead_events: dead }) {
+  if (headline.state === "standby") return "Only the active instance shows parked events";
+  return dead ? `No events wait to be delivered. The table has ${counted(dead, "dead event")}.` : "Nothing is parked";
+}
+
+function displayParked(said) {
+  const { parked, more_parked: more } = said;
   const retry = (it) => question(
     { title: `Retry ${it.events === 1 ? "this event" : `${it.events} events`} now?`, text: it.text, button: "Retry" },
     () => ask("parked", { retry: { cause: it.code, ...(it.destination && { to: it.destination }) } }));
@@ -274,10 +289,15 @@ function displayParked({ parked, more_parked: more }) {
   const focused = document.activeElement;
   if (above.nextElementSibling !== find("#parked")) above.after(find("#parked"));
   if (focused !== document.activeElement) focused.focus({ preventScroll: true });
-  show(find("#parked ul"), [parked, more], () => [
-    ...(parked.length ? [] : [make("li", { class: "note" }, "Nothing is parked")]),
-    ...parked.map((it) => toned("warning", make("div", {}, make("p", {}, ...prose(it.brief.text)), make("div", { class: "fix" }, ...fix(it.brief.fix)),
-      it.code === PAUSED_CODE ? null : make("div", { class: "tools" }, button(it, "retry", "Retry", retry), button(it, "skip", "Skip first event…", skip))))),
+  const causeRow = (it) => {
+    const { sentence, fix: toType } = describeParked(it, said);
+    return toned("warning", make("div", {}, make("p", {}, ...sentence), make("div", { class: "fix" }, ...fix(toType)),
+      it.code === PAUSED_CODE ? null : make("div", { class: "tools" }, button(it, "retry", "Retry", retry), button(it, "skip", "Skip first event…", skip))));
+  };
+  const [entries, nothing] = [entriesWithoutRow(said), describeNothingParked(said)];
+  show(find("#parked ul"), [parked, more, entries, nothing, topEntries(said).length], () => [
+    ...(parked.length ? parked.map(causeRow) : [make("li", { class: "note" }, nothing)]),
+    ...entries.map(entryRow),
     ...(more ? [make("li", { class: "note" }, `and ${more} more causes`)] : []),
   ]);
 }

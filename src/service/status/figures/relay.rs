@@ -20,7 +20,7 @@ use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
-use crate::relay::report::state::{ParkedStatus, State};
+use crate::relay::report::state::{ParkedStatus, ReportedFailure, State, Statement};
 use crate::service::status::explanation::MAX_LISTED_ITEMS;
 use crate::service::status::pauses::{
     oldest_indefinite_pause, parked_without_pauses, unpaused_events, unpaused_sinks,
@@ -99,6 +99,13 @@ pub(super) const PARKED_SHARE: MetricDefinition = MetricDefinition {
     value_for_rules: zero_after_handover,
     symptom: |readings, _| Some(explain_parking_limits(readings)),
     relation: Relation::REJECTION,
+};
+
+pub(super) const DEAD_EVENTS: MetricDefinition = MetricDefinition {
+    value: |readings| Some(readings.relay.parked.table()?.settled as f64),
+    value_for_rules: zero_after_handover,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::DeadEvents], "consumers do not get these events"),
 };
 
 /// Counts the events that are held in memory, because they or an earlier event of their key were rejected.
@@ -319,9 +326,14 @@ fn explain_parking_limits(readings: &Readings) -> Explanation {
 fn explain_rejection(readings: &Readings, headline: String) -> Explanation {
     let parked = parked_without_pauses(&readings.relay);
     // An obstacle is a destination that rejects events for one reason.
-    let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.describe(readings.time));
-    let write_failure = parked.failure.as_ref().map(|it| format!("cannot park events: {it}"));
-    Explanation::new(headline).with_details(obstacles).with_details(write_failure)
+    let obstacles = parked.obstacles.iter().map(|obstacle| {
+        let failure = (!obstacle.catching_up).then(|| obstacle.failure());
+        Statement::new(obstacle.describe_events(readings.time), failure)
+    });
+    let write_failure = parked.failure.as_ref().map(|error| {
+        Statement::new("cannot park events", ReportedFailure::new(error, /* fix */ None))
+    });
+    Explanation::new(headline).with_statements(obstacles).with_statements(write_failure)
 }
 
 fn describe_failures(FailureCount { sink, reason, total }: &FailureCount) -> String {

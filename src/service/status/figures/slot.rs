@@ -25,7 +25,7 @@ use crate::postgres::monitor::{SlotReport, SlotStatistics, disable_idle_timeout}
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
-use crate::relay::report::state::BudgetState;
+use crate::relay::report::state::{BudgetState, Origin, ReportedFailure, Statement};
 use crate::report::finding::Remedy;
 use crate::service::status::{Explanation, ProblemKind as Kind, Readings, confirmed_lag};
 
@@ -185,7 +185,9 @@ pub(super) const SLOT_WAL_STATUS: MetricDefinition = MetricDefinition {
             Some(left) => format!("{danger}; `safe_wal_size` is {}", show_bytes(left as f64)),
             None => danger.to_string(),
         };
-        Some(explain_retained_wal(readings, headline, Some(danger.remedy)))
+        let failure = ReportedFailure::new(danger.to_string(), /* fix */ None);
+        let explanation = explain_retained_wal(readings, headline, Some(danger.remedy));
+        Some(explanation.stating(failure.with_origin(Origin::WalStatus)))
     },
     relation: Relation::SLOT_LOSS,
 };
@@ -220,8 +222,10 @@ pub(super) const WALSENDER_SYNCHRONOUS: MetricDefinition = MetricDefinition {
     },
     symptom: |readings, _| {
         let danger = readings.monitor.synchronous_standby_danger()?;
-        let explanation = Explanation::new(danger.to_string());
-        Some(explanation.with_fix(danger.remedy.render(readings.monitor.managed.as_ref())))
+        let fix = danger.remedy.render(readings.monitor.managed.as_ref());
+        let failure = ReportedFailure::new(danger.to_string(), Some(fix.clone()));
+        let explanation = Explanation::new(danger.to_string()).with_fix(fix);
+        Some(explanation.stating(failure.with_origin(Origin::SynchronousStandby)))
     },
     relation: Relation::new(&[], "no events are delivered until the setting changes"),
 };
@@ -249,7 +253,7 @@ pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: MetricDefinition = MetricDefiniti
         // The list has a cause and a fix for each standby server without a valid copy of the slot. The first becomes the headline.
         let standby = Explanation::from_advice_list(readings.monitor.unsynchronized_standbys())?;
         let headline = format!("{slot} would not survive a promotion: {}", standby.headline);
-        Some(Explanation { headline, ..standby })
+        Some(Explanation::new(headline).with_details(standby.details).with_fix(standby.fix))
     },
     relation: Relation::new(&[], "delivery stops after a failover"),
 };
@@ -276,9 +280,12 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
         }
         // This is "the slot", or "the lease" for Cassandra.
         let source = readings.relay.lock_name();
-        let failure = readings.monitor.lag.failure.clone();
+        let failure = readings.monitor.lag.failure.as_ref().map(|error| {
+            let failure = ReportedFailure::new(error, /* fix */ None);
+            Statement::new("", failure.with_origin(Origin::Database))
+        });
         let headline = format!("{source} cannot be monitored");
-        Some(Explanation::new(headline).with_details(failure).with_fix(format!("`{CHECK}`")))
+        Some(Explanation::new(headline).with_statements(failure).with_fix(format!("`{CHECK}`")))
     },
     relation: Relation::new(&[Kind::SourceUnreachable], "lag and gaps are unknown"),
 };

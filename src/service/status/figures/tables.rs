@@ -15,6 +15,7 @@ use super::relation::{EVENTS_DELAYED, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::primitives::advice::{AUDIT, CHECK};
+use crate::relay::report::state::ReportedFailure;
 use crate::service::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
 
 /// Counts the unprocessed rows of a polling relay.
@@ -74,7 +75,8 @@ pub(super) const PUBLICATION_GAP: MetricDefinition = MetricDefinition {
     value_for_rules: measured_value,
     symptom: |readings, _| {
         let gap = readings.relay.publication_gap.as_ref()?;
-        Some(Explanation::new(gap.reason.clone()).with_fix(gap.fix.clone()))
+        let failure = ReportedFailure::new(&gap.reason, gap.fix.clone());
+        Some(Explanation::new(gap.reason.clone()).with_fix(gap.fix.clone()).stating(failure))
     },
     relation: Relation::new(&[Kind::SlotLost, Kind::Halted], EVENTS_DELAYED),
 };

@@ -23,6 +23,7 @@ use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
     BlockedDestination, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus, SinkStatus,
+    Statement,
 };
 use crate::report::lag::{LagReport, UnreadStatus};
 use crate::service::status::{ProblemTracker, StatusSnapshot};
@@ -211,9 +212,9 @@ fn failures_are_counted_by_reason_over_the_last_minute() {
 #[test]
 fn a_disconnected_sink_does_not_count_as_blocked() {
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
-        fix: None,
         destination: destination.map(str::to_owned),
         reason: reason.to_owned(),
+        ..BlockedDestination::default()
     };
     // A blocked entry without a destination applies to the whole sink.
     let disconnected = SinkStatus {
@@ -245,17 +246,18 @@ fn a_disconnected_sink_does_not_count_as_blocked() {
 fn an_event_that_must_not_be_parked_blocks_its_sink() {
     // `halts` means that the route has `refused: halt`, so that its rejected events stay in memory.
     let halts = ObstacleStatus { halts: true, parked: 0, ..refund_obstacle() };
+    let state_causes = vec![Statement::new("event `7`", halts.failure())];
     let parked = ParkedStatus { obstacles: vec![halts], ..parked(0) };
     let state = State::Blocked { reason: "event `7`".to_owned() };
     let readings = readings_of(
-        RelayStatus { state, parked: parked.clone(), ..streaming_relay() },
+        RelayStatus { state, state_causes, parked: parked.clone(), ..streaming_relay() },
         monitor_report(),
     );
     assert_value(&readings, M::SinksBlocked, 1.0);
     let (_, explanation) = value_and_explanation(&readings, M::SinksBlocked);
     assert_eq!(
         (&*explanation.headline, explanation.fix.as_deref()),
-        ("event `7`", Some("kafka-acls.sh --add"))
+        ("event `7`: writing to topic `refund` is not allowed", Some("kafka-acls.sh --add"))
     );
 
     // Once the relay is halted, the alert on the halt reports the event instead.
@@ -377,7 +379,7 @@ fn the_alert_on_a_nearly_full_parking_table_names_its_limits() {
 #[test]
 fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
     let blocked =
-        vec![BlockedDestination { fix: None, destination: None, reason: "refused".to_owned() }];
+        vec![BlockedDestination { reason: "refused".to_owned(), ..BlockedDestination::default() }];
     let relay = RelayStatus {
         state: State::Blocked { reason: "refused".to_owned() },
         sinks: vec![SinkStatus { connected: false, blocked, ..sink(0) }],
@@ -596,6 +598,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
         rows: Some(20),
         reason: "no order column".to_owned(),
         fix: fix.map(str::to_owned),
+        failure: None,
     };
     let mut slot = SlotReport { gaps: vec![gap("a.automatic", None)], ..monitor_report() };
     assert_value(&readings_of(streaming_relay(), slot.clone()), M::TableGaps, 1.0);
@@ -604,7 +607,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     slot.gaps.extend(vec![gap("a.b", Some("`pgoutbox recover`")); 1000]);
     let readings = readings_of(streaming_relay(), slot.clone());
     assert_value(&readings, M::ManualTableGaps, 1000.0);
-    let Explanation { headline, details, fix } = readings.explain(M::ManualTableGaps);
+    let Explanation { headline, details, fix, .. } = readings.explain(M::ManualTableGaps);
     // The 1000 further gaps are the other 999 that need an operator, and the automatic one.
     assert_eq!(headline, "table `a.b` has a gap of 20 unpublished rows (and 1000 more gaps)");
     assert_eq!(details, ["no order column"]);
@@ -640,6 +643,7 @@ fn every_metric_has_a_specific_explanation() {
         state: State::Halted { reason: "no grant".to_owned(), fix: None },
         publication_gap: Some(PublicationGap::new("no table".to_owned(), /* fix */ None)),
         window_full: true,
+        parked: ParkedStatus { settled: 1, ..ParkedStatus::default() },
         sinks: vec![SinkStatus {
             connected: false,
             changed_topics: vec!["a".to_owned()],

@@ -9,7 +9,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{PublicationGap, RelayStatus, State};
 use crate::report::lag::LagReport;
-use crate::service::status::{Headline, ProblemTracker, Status, StatusSnapshot, status_lines};
+use crate::service::status::{Headline, Status, StatusSnapshot, Tone, status_lines};
 
 const RECOVER: &str = "`pgoutbox recover`";
 
@@ -17,7 +17,7 @@ const RECOVER: &str = "`pgoutbox recover`";
 fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
     let table = Some(table.to_owned());
     let fix = fix.map(str::to_owned);
-    TableGap { table, rows, reason: "added late".to_owned(), fix }
+    TableGap { table, rows, reason: "added late".to_owned(), fix, failure: None }
 }
 
 /// Returns the status of a streaming relay whose latest sample of the database has these gaps.
@@ -45,7 +45,7 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
         TableGap { table: None, ..gap("", Some(0), Some(RECOVER)) },
     ]);
     let previous_status = None;
-    let lines = status_lines(&streaming(gaps), previous_status);
+    let lines = status_lines(&streaming(gaps).diagnosed(), previous_status);
 
     // Render the lines between the first one, which names the relay, and the one labeled `events`. They list five gaps: first those
     // that need an operator, and then the largest. Rows are counted only up to 100,000, hence "at least".
@@ -55,13 +55,16 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
     }));
     insta::assert_snapshot!(shown.join("\n"), @r"
     state       streaming, with 1000 gaps
-    gaps        the slot has a gap of 0 unpublished rows: added late
+    critical    the slot has a gap of 0 unpublished rows (and 999 more gaps)
+                  since: 1970-01-01 00:00 UTC
+                  effect: these rows are not delivered until an operator acts
                   fix: `pgoutbox recover`
-                table `a.denied` has a gap of unknown size: added late
+                  detail: added late
+    gaps        table `a.denied` has a gap of unknown size: added late
                   fix: `GRANT SELECT`
-                table `a.manual` has a gap of 20 unpublished rows: added late
+    gaps        table `a.manual` has a gap of 20 unpublished rows: added late
                   fix: `pgoutbox recover`
-                table `a.large` has a gap of at least 100000 unpublished rows: added late (the relay repairs this automatically)
+    gaps        table `a.large` has a gap of at least 100000 unpublished rows: added late (the relay repairs this automatically)
                 table `a.small` has a gap of 1 unpublished row: added late (the relay repairs this automatically)
                 and 995 more gaps (0 needing an operator); `pgoutbox status --json` lists all
     ");
@@ -74,8 +77,7 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
             let mut status = streaming(vec![gap("a.b", Some(2), fix)]);
             status.relay.state = state.clone();
             // The headline shows the most severe problem, in the color that its tone selects.
-            status.problems = ProblemTracker::default().update(&status);
-            let headline = Headline::of(&status);
+            let headline = Headline::of(&status.diagnosed());
             assert_eq!(headline.text, "table `a.b` has a gap of 2 unpublished rows");
             assert_eq!(
                 (headline.tone, headline.fix.as_deref()),

@@ -10,7 +10,7 @@ use crate::primitives::advice::RECOVER;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::BudgetState;
-use crate::service::status::{PgoutputStatus, StatusLine, StatusSnapshot, Tone};
+use crate::service::status::{PgoutputStatus, Section, StatusLine, StatusSnapshot, Tone};
 
 /// If a limit will be reached within this time, an operator must act immediately.
 const CRITICAL_SECONDS_LEFT: f64 = 3600.0;
@@ -37,7 +37,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     if let Some(backlog) = backlog_without_slot(status) {
         lines.push(backlog);
         if !monitor.is_preview {
-            lines.extend(monitor_lines(monitor));
+            lines.extend(monitor_lines(status));
         }
         return lines;
     }
@@ -53,7 +53,7 @@ pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     lines.extend(busy_walsender_line(monitor).into_iter().chain(spill_line(monitor)));
     // `holding` lists the open transactions that keep the slot from releasing WAL.
     lines.extend(transaction_lines(&monitor.holding));
-    lines.extend(monitor_lines(monitor));
+    lines.extend(monitor_lines(status));
     lines
 }
 
@@ -132,7 +132,10 @@ fn lag_line(status: &StatusSnapshot) -> StatusLine {
     if let Some(bytes) = sampled_bytes.or(status.confirmed_lag_bytes) {
         amounts.push(format!("{} of WAL", show_lag_bytes(Some(bytes))));
     }
-    amounts.extend(monitor.lag.lag_seconds.map(show_seconds));
+    if let Some(seconds) = monitor.lag.lag_seconds {
+        let at_least = if monitor.is_lag_lower_bound && seconds >= 1.0 { "at least " } else { "" };
+        amounts.push(format!("{at_least}{}", show_seconds(seconds)));
+    }
     if amounts.is_empty() {
         return StatusLine::new("lag", "unknown");
     }
@@ -178,7 +181,7 @@ fn explain_missing_forecast(monitor: &SlotReport) -> (&'static str, Tone) {
             ("the slot is not at risk; the WAL volume is not monitored", Tone::Plain)
         }
         Some(slot) if slot.safe_wal_size.is_some() => {
-            ("not at risk: WAL headroom is not shrinking", Tone::Plain)
+            ("not at risk: no limit is in sight at the current rate", Tone::Plain)
         }
         Some(_) if monitor.max_slot_wal_keep_size.is_none() => {
             ("unknown: WAL retention is unlimited (`max_slot_wal_keep_size`)", Tone::Warning)
@@ -342,15 +345,12 @@ fn describe_transaction(transaction: &HoldingTransaction) -> String {
     format!("by {who}{database}, for {}", show_seconds(*age_seconds))
 }
 
-/// Lists the monitor's own failure, its warnings, and its notes on the values that it cannot measure.
-fn monitor_lines(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
-    let failure = monitor.lag.failure.as_ref().map(|failure| {
-        let last_success =
-            monitor.lag.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
-        format!("the last check failed: {failure}; last successful check: {last_success}")
+/// Lists the monitor's warnings, and its notes on the values that it cannot measure.
+fn monitor_lines(status: &StatusSnapshot) -> impl Iterator<Item = StatusLine> {
+    let warnings = status.attention_in(Section::Warnings).map(|warning| match &warning.fix {
+        Some(fix) => (format!("{}; fix: {fix}", warning.cause), Tone::Warning),
+        None => (warning.cause.clone(), Tone::Warning),
     });
-    let warnings = failure.into_iter().chain(monitor.warnings.iter().cloned());
-    let warnings = warnings.map(|text| (text, Tone::Warning));
-    let missing = monitor.missing.iter().map(|text| (text.clone(), Tone::Plain));
+    let missing = status.monitor.missing.iter().map(|text| (text.clone(), Tone::Plain));
     warnings.chain(missing).map(|(text, tone)| StatusLine::new("monitor", text).with_tone(tone))
 }

@@ -14,10 +14,10 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
     BlockedDestination, LastError, ObstacleStatus, OldestUnsettledEvent, ParkedStatus, RelayStatus,
-    SinkStatus, State,
+    ReportedFailure, SinkStatus, State, Statement,
 };
 use crate::report::lag::LagReport;
-use crate::service::status::{AlertStatus, ProblemTracker};
+use crate::service::status::{AlertStatus, Explanation};
 
 const MIB: f64 = 1_048_576.0;
 
@@ -50,12 +50,7 @@ fn status_of(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
 
 /// Returns the text of `status`, with its problems, without color or a width limit. Rates need `before`, an earlier status.
 fn render(status: &StatusSnapshot, before: Option<&StatusSnapshot>) -> String {
-    let mut problems = ProblemTracker::default().update(status);
-    // A fixed time keeps the snapshots stable.
-    for problem in &mut problems {
-        problem.since = Timestamp::default();
-    }
-    let status = &StatusSnapshot { problems, ..status.clone() };
+    let status = &status.clone().diagnosed();
     let use_color = false;
     let max_columns = usize::MAX;
     let lines: Vec<String> = status_lines(status, before)
@@ -166,17 +161,19 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
     let (mut relay, mut monitor) = healthy();
     let reason = "event `7` cannot be delivered to `orders`: too large (10)".to_owned();
     let fix = "to give it up: `pgoutbox parked skip --id 7`".to_owned();
-    relay.state = State::Halted { reason: reason.clone(), fix: Some(fix) };
+    let failure = ReportedFailure::new("too large (10)", /* fix */ None);
+    let cause = Statement::new("event `7` cannot be delivered to `orders`", failure.clone());
+    relay.set_state(State::Halted { reason: reason.clone(), fix: Some(fix) }, vec![cause]);
     relay.window_events = 3;
     relay.window_bytes = 12_288;
     relay.oldest_unacknowledged = Some(Timestamp::default());
-    relay.blocked_by = Some(OldestUnsettledEvent {
+    let oldest = OldestUnsettledEvent {
         event: "7".to_owned(),
         sink: "events".to_owned(),
         destination: "orders".to_owned(),
-        committed_at: Timestamp::default(),
-        reason: Some("too large (10)".to_owned()),
-    });
+        ..OldestUnsettledEvent::default()
+    };
+    relay.blocked_by = Some(oldest.with_failure("7", failure));
     relay.last_error = Some(LastError { at: Timestamp::from_micros(EXAMPLE_TIME_MICROS), reason });
     relay.reconnects = 2;
 
@@ -208,7 +205,7 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
         description: None,
         fix: Some("skip it".to_owned()),
         runbook_url: None,
-        condition: Some("halted".to_owned()),
+        condition: Some(Explanation::new("halted".to_owned())),
     };
     let backlog = AlertStatus {
         name: "PgoutboxBacklog".to_owned(),
@@ -227,16 +224,16 @@ fn a_halted_relay_shows_its_fix_its_alerts_and_the_risk_to_its_slot() {
                   effect: nothing past this point is confirmed until an operator acts
                   fix: to give it up: `pgoutbox parked skip --id 7`
                   alerts: PgoutboxHalted, PgoutboxBacklog
+    warning     the database's figures are from 03:04:05 UTC, because the last check failed: cannot connect
     events      received unknown, delivered unknown
     unsettled   3 events (read, but not yet delivered), the oldest committed 12s ago
-    held by     event `7` for sink `events`, `orders`: too large (10)
+    held by     event `7` for sink `events`, `orders`: it cannot be delivered
     lag         2KiB of WAL and 2h5m behind the database
     time left   3m20s until the slot may be lost, 1d3h until the WAL volume is full
     slot        orders: active (pid 4711), wal_status unreserved (the next checkpoint may remove its WAL), enabled for failover
     WAL         24MiB retained, -1KiB headroom, growth 1.3MiB/s; confirmed up to 16/B374D848
     walsender   pid 4711, lag: sent 0B, write 512B, flush 2KiB; async, waiting for new WAL
-    monitor     the last check failed: cannot connect; last successful check: 2026-01-02T03:04:05.000000Z
-                the slot is about to be lost: raise it
+    monitor     the slot is about to be lost: raise it
                 `safe_wal_size`: cannot be read
     sinks       events: connected, delivered 1234567
     alerts      critical PgoutboxHalted, warning PgoutboxBacklog
@@ -248,9 +245,9 @@ fn blocked_sinks_and_open_transactions_are_listed() {
     let (mut relay, mut monitor) = healthy();
     relay.state = State::Streaming;
     let blocked = |destination: Option<&str>, reason: &str| BlockedDestination {
-        fix: None,
         destination: destination.map(str::to_owned),
         reason: reason.to_owned(),
+        ..BlockedDestination::default()
     };
     relay.sinks[0].connected = false;
     // An entry without a destination blocks the whole sink.
@@ -298,6 +295,7 @@ fn blocked_sinks_and_open_transactions_are_listed() {
                   effect: events for this sink wait or are parked
                   fix: restore access to the broker; delivery then resumes automatically
                   detail: no broker
+    warning     `payments with paid` of sink `tasks` is blocked: nack
     events      received unknown, delivered unknown
     unsettled   none
     held by     nothing
@@ -312,7 +310,7 @@ fn blocked_sinks_and_open_transactions_are_listed() {
                 and by 2 more
     sinks       events: not connected, blocked, delivered 1234567
                 tasks: connected, blocked, delivered 3
-                  `payments with paid`: nack
+                  `payments with paid`: blocked
     alerts      none firing
     last error  none
     ");
@@ -363,15 +361,18 @@ fn held_and_parked_events_are_listed_by_cause() {
 
     let parked_section = |relay: &RelayStatus| {
         let shown = render(&status_of(relay, &monitor), NO_EARLIER_STATUS);
-        let begin = shown.find("\nparked ").unwrap() + 1;
-        shown[begin..shown.find("lag  ").unwrap()].to_owned()
+        let mut is_parked = false;
+        let lines = shown.lines().filter(|line| {
+            is_parked = line.starts_with("parked ") || (is_parked && line.starts_with(' '));
+            is_parked
+        });
+        Vec::from_iter(lines).join("\n")
     };
     insta::assert_snapshot!(parked_section(&relay), @r"
-    parked      1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
-                  `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
-                43 events with 2 keys have been parked since 03:11 UTC: writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)
-                  kafka-acls.sh --bootstrap-server b:9092 --add --topic refund
-                and 3 more causes: `pgoutbox parked list`
+    parked      43 events with 2 keys have been parked since 03:11 UTC, for this reason
+                1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
+                  fix: `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
+    parked      and 3 more causes: `pgoutbox parked list`
     ");
 
     // Now the parking table is full and cannot be written, so the window has filled up.
@@ -383,9 +384,9 @@ fn held_and_parked_events_are_listed_by_cause() {
     relay.blocked_by =
         Some(OldestUnsettledEvent { event: "7".to_owned(), ..OldestUnsettledEvent::default() });
     insta::assert_snapshot!(parked_section(&relay), @r"
+    parked      cannot park events: cannot execute INSERT in a read-only transaction
     parked      the window is full: delivery is blocked by event `7`
                 capacity used: 200000 of 200000 events, 12KiB of 1GiB
-                cannot park events: cannot execute INSERT in a read-only transaction
     ");
 }
 

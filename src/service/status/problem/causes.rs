@@ -8,21 +8,26 @@
 //! The monitor's report is a [`SlotReport`]. Its `lag.failure` says why the latest sample has failed, and `lag.looked_at` is the time of
 //! the last successful one. `Problem::new` takes a kind, a severity, a cause and an effect.
 
-use super::{Problem, ProblemKind as Kind};
+use super::{Problem, ProblemKind as Kind, latent};
 use crate::config::Severity::{Critical, Info, Warning};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::{ColumnReport, SlotReport, SlotStatistics};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
-use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST, RELOAD, RESUME};
+use crate::primitives::advice::{
+    ALERTS_TEST, CHECK, CLEAN, PARKED_LIST, PARKED_RETRY, PARKED_SKIP, RELOAD, RESUME,
+};
 use crate::primitives::timestamp::Timestamp;
-use crate::primitives::unit::{counted, show_seconds};
+use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::pause::PausedSink;
-use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus, State};
+use crate::relay::report::state::{
+    ObstacleStatus, Origin, ParkedStatus, RelayStatus, ReportedFailure, SinkStatus, State,
+    StatedFailures, join_fixes,
+};
 use crate::report::lag::UnreadStatus;
-use crate::service::status::pauses::unpaused_sinks;
+use crate::service::status::pauses::{is_total_outage, unpaused_sinks};
 use crate::service::status::reload::ReloadStatus;
-use crate::service::status::{RankedGaps, StatusSnapshot};
+use crate::service::status::{FailingReceiver, RankedGaps, StatusSnapshot};
 
 const EFFECT_DELIVERY_STOPPED: &str = "no events are delivered; they wait in the database";
 const EFFECT_KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
@@ -31,7 +36,8 @@ const NO_ACTION: &str = "no action is needed";
 /// The SQLSTATE of "permission denied".
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-/// Returns the current problems, unranked, except for that of [`retention_problem`], which needs the whole status.
+/// Returns the current problems, unranked, except for those of [`retention_problem`] and
+/// [`failing_receiver`], which explain no alert.
 pub(super) fn find(
     relay: &RelayStatus,
     monitor: &SlotReport,
@@ -49,9 +55,11 @@ pub(super) fn find(
         // A lost slot explains the relay's state, so it replaces that problem.
         lost_slot(relay, sample).or(state),
         unavailable_stored_state(relay),
+        stall(relay, sample),
         most_urgent_gap(sample),
         backfill(relay, sample),
         unreadable_parked_events(relay).or_else(|| parked_events(relay)),
+        dead_events(relay),
         catch_up(relay),
         recreated_topic(relay),
         stale_schemas(relay),
@@ -78,8 +86,13 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
 
     let sample_predates_state =
         monitor.lag.looked_at.is_none_or(|sampled_at| sampled_at < relay.state_since);
+    let wal_status = ReportedFailure::new(danger.to_string(), /* fix */ None);
+    let mut failures = StatedFailures::of([wal_status.with_origin(Origin::WalStatus)]);
     let (detail, fix) = match &relay.state {
-        State::Halted { reason, fix: Some(fix) } => (reason.clone(), fix.clone()),
+        State::Halted { reason, fix: Some(fix) } => {
+            failures.add_all(&StateReason::of(relay).failures);
+            (reason.clone(), fix.clone())
+        }
         // A running backfill means that the loss is already being repaired. And if the relay's state has changed since the sample,
         // the lost slot may have been replaced in the meantime.
         _ if monitor.backfill.is_some() || sample_predates_state => return None,
@@ -92,61 +105,108 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     Some(Problem {
         detail: Some(detail),
         fix,
+        failures,
         ..Problem::new(Kind::SlotLost, Critical, cause, effect)
     })
 }
 
 /// Explains why the relay is neither streaming nor a standby.
 fn state_problem(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
-    Some(match &relay.state {
+    let StateReason { text, fix, mut failures } = StateReason::of(relay);
+    let problem = match &relay.state {
         State::Streaming | State::Standby { .. } => return None,
-        State::Halted { reason, fix } => {
+        State::Halted { fix, .. } => {
             let effect = "nothing past this point is confirmed until an operator acts";
-            Problem::new(Kind::Halted, Critical, reason, effect).with_fix(fix.clone())
+            Problem::new(Kind::Halted, Critical, text, effect).with_fix(fix.clone())
         }
-        State::Starting { reason } | State::Blocked { reason }
+        State::Starting { .. } | State::Blocked { .. }
             if is_database_unavailable(relay, monitor) =>
         {
-            let problem = Problem::new(
-                Kind::SourceUnreachable,
-                Critical,
-                "the database is unavailable",
-                EFFECT_DELIVERY_STOPPED,
-            );
-            let fix = format!(
+            let cause = "the database is unavailable";
+            let fix = fix.unwrap_or_else(|| format!(
                 "restore the connection, which `{CHECK}` tests; the relay then resumes automatically"
-            );
-            Problem { detail: Some(reason.clone()), fix, ..problem }
+            ));
+            // The monitor fails for the same reason, although its message can differ.
+            let database =
+                ReportedFailure::new(&text, /* fix */ None).with_origin(Origin::Database);
+            failures.add_all(&StatedFailures::of([database]));
+            let problem =
+                Problem::new(Kind::SourceUnreachable, Critical, cause, EFFECT_DELIVERY_STOPPED);
+            Problem { detail: Some(text), fix, ..problem }
         }
         // `sink_outage` reports this for each sink.
         State::Starting { .. } | State::Blocked { .. } if is_total_outage(relay) => return None,
-        State::Blocked { reason } => {
+        State::Blocked { .. } => {
             // A blocked relay is critical only if events are actually waiting.
             let severity = if relay.window_events > 0 { Critical } else { Warning };
-            let first_sink_fix = || {
-                relay
-                    .sinks
-                    .iter()
-                    .flat_map(|sink| &sink.blocked)
-                    .find_map(|blocked| blocked.fix.clone())
-            };
-            let fix = relay
-                .parked
-                .obstacles
-                .first()
-                .map(ObstacleStatus::remediation)
-                .or_else(first_sink_fix);
-            Problem::new(Kind::Blocked, severity, reason, "new events wait in the database")
+            Problem::new(Kind::Blocked, severity, text, "new events wait in the database")
                 .with_fix(fix)
         }
-        State::Starting { reason } => {
-            Problem::new(Kind::NotStreaming, Warning, reason, EFFECT_DELIVERY_STOPPED)
+        State::Starting { .. } => {
+            Problem::new(Kind::NotStreaming, Warning, text, EFFECT_DELIVERY_STOPPED).with_fix(fix)
         }
-        State::Stopping { reason } => {
-            Problem::new(Kind::NotStreaming, Warning, reason, "new events wait for the next relay")
+        State::Stopping { .. } => {
+            Problem::new(Kind::NotStreaming, Warning, text, "new events wait for the next relay")
                 .with_fix(NO_ACTION.to_owned())
         }
-    })
+    };
+    Some(Problem { failures, ..problem })
+}
+
+/// The reason for the relay's state, with the failures that it states and their fixes.
+struct StateReason {
+    text: String,
+    fix: Option<String>,
+    failures: StatedFailures,
+}
+
+impl StateReason {
+    fn of(relay: &RelayStatus) -> Self {
+        if relay.state_causes.is_empty() {
+            let text = relay.reason();
+            let failures = StatedFailures::of([ReportedFailure::new(&text, /* fix */ None)]);
+            return Self { text, fix: None, failures };
+        }
+
+        let mut failures = StatedFailures::default();
+        let text = failures.describe(&relay.state_causes).join("; ");
+        // An obstacle knows more about the fix than its failure does, such as which event to skip.
+        let fix_of = |failure: &ReportedFailure| {
+            let obstacle = relay.failing_obstacles().find(|it| it.failure().is_same_as(failure));
+            obstacle.map(ObstacleStatus::remediation).or_else(|| failure.fix.clone())
+        };
+        let fix = join_fixes(failures.as_slice().iter().filter_map(fix_of));
+        Self { text, fix, failures }
+    }
+}
+
+/// Reports a streaming relay that receives nothing although the WAL grows.
+fn stall(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
+    let silence = monitor.silence.filter(|silence| silence.is_stall(relay, Timestamp::now()))?;
+    // A gap can hold up the stream, and is a problem of its own.
+    if !monitor.gaps.is_empty() {
+        return None;
+    }
+
+    let lag = show_bytes(monitor.wal_position.bytes_since(relay.received.lsn()) as f64);
+    let problem = if silence.is_decoding {
+        let cause = format!("the relay waits while the database decodes {lag} of WAL");
+        Problem::new(Kind::Stalled, Info, cause, "new events are delayed until that is done")
+            .with_fix(NO_ACTION.to_owned())
+    } else {
+        let cause =
+            format!("the relay receives nothing from the database, and is {lag} of WAL behind");
+        let problem = Problem::new(Kind::Stalled, Warning, cause, EFFECT_DELIVERY_STOPPED);
+        match latent::awaited_standby(monitor) {
+            Some(standby) => Problem { detail: Some(standby.cause), fix: standby.fix, ..problem },
+            None => problem.with_fix(
+                "check the network, firewall or proxy that carries the replication connection to \
+                 PostgreSQL; the relay reconnects automatically after `wal_sender_timeout`"
+                    .to_owned(),
+            ),
+        }
+    };
+    Some(Problem { since: silence.since, ..problem })
 }
 
 fn unavailable_stored_state(relay: &RelayStatus) -> Option<Problem> {
@@ -156,7 +216,8 @@ fn unavailable_stored_state(relay: &RelayStatus) -> Option<Problem> {
         false => (Warning, "rows stay unpublished, and delivery can stop at any time"),
     };
     let cause = "the relay cannot read or write its state in `pgoutbox.relay`";
-    let problem = Problem::new(Kind::StateUnavailable, severity, cause, effect);
+    let problem = Problem::new(Kind::StateUnavailable, severity, cause, effect)
+        .stating([ReportedFailure::new(&error.reason, error.fix.clone())]);
     Some(Problem { detail: Some(error.reason.clone()), ..problem.with_fix(error.fix.clone()) })
 }
 
@@ -171,12 +232,6 @@ fn is_database_unavailable(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     let has_other_cause = matches!(relay.state, State::Blocked { .. })
         && (relay.slot.is_some() || is_total_outage(relay) || !relay.parked.obstacles.is_empty());
     monitor.lag.failure.is_some() && !has_other_cause
-}
-
-/// Whether some sinks should be delivering, and all of those are down.
-fn is_total_outage(relay: &RelayStatus) -> bool {
-    unpaused_sinks(relay).next().is_some()
-        && unpaused_sinks(relay).all(|sink| sink.outage().is_some())
 }
 
 fn sink_outage(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
@@ -200,23 +255,12 @@ fn sink_outage(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
         subject: Some(name.clone()),
         detail: Some(outage.reason.clone()),
         fix,
-        ..Problem::new(Kind::SinkDown, Critical, cause, effect)
+        ..Problem::new(Kind::SinkDown, Critical, cause, effect).stating([outage.failure(name)])
     })
 }
 
 /// Reports a pause. An outage of the paused sink is expected during maintenance, so it is only a detail.
 fn paused_sink(relay: &RelayStatus, pause: &PausedSink) -> Problem {
-    let mut cause = format!("sink `{}` is paused", pause.sink);
-    if !pause.operator.is_empty() {
-        cause.push_str(&format!(" by {}", pause.operator));
-    }
-    if let Some(until) = pause.until {
-        cause.push_str(&format!(" until {}", until.format_to_minute(Timestamp::now())));
-    }
-    if let Some(reason) = &pause.reason {
-        cause.push_str(&format!(" ({reason})"));
-    }
-
     let effect = match relay.is_every_sink_paused() {
         true => EFFECT_DELIVERY_STOPPED,
         false => "events for this sink wait or are parked",
@@ -228,7 +272,7 @@ fn paused_sink(relay: &RelayStatus, pause: &PausedSink) -> Problem {
         since: pause.since,
         detail: outage.map(|outage| format!("the sink is also unavailable: {}", outage.reason)),
         fix: format!("to end the pause: `{resume}`"),
-        ..Problem::new(Kind::Paused, Info, cause, effect)
+        ..Problem::new(Kind::Paused, Info, pause.describe(), effect)
     }
 }
 
@@ -242,6 +286,20 @@ fn refused_reload(reload: ReloadStatus) -> Option<Problem> {
     let effect = "the relay keeps its previous configuration, and its next start may fail";
     let fix = format!("`{RELOAD}` and the log show the error; correct it, and reload again");
     Some(Problem { since, fix, ..Problem::new(Kind::ReloadRefused, Warning, cause, effect) })
+}
+
+pub(super) fn failing_receiver(receiver: &FailingReceiver) -> Problem {
+    let cause = format!("alerts cannot be sent to the {}", receiver.name);
+    let effect = "nobody is notified through this receiver; delivery of events is unaffected";
+    let fix = format!(
+        "restore the receiver, or correct its settings under `alerts` and reload; to test it: `{ALERTS_TEST}`"
+    );
+    Problem {
+        subject: Some(receiver.name.clone()),
+        detail: Some(receiver.error.clone()),
+        fix,
+        ..Problem::new(Kind::AlertReceiver, Warning, cause, effect)
+    }
 }
 
 fn throttled(sink: &SinkStatus) -> Option<Problem> {
@@ -262,8 +320,26 @@ fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
     let events = counted(relay.parked.events, "parked event");
     let cause = format!("{events} cannot be delivered: {failure}");
     let stored = relay.parked.obstacles.iter().find(|obstacle| obstacle.parked > 0);
-    let problem = Problem::new(Kind::Parked, Warning, cause, EFFECT_KEYS_WAIT);
+    let problem = Problem::new(Kind::Parked, Warning, cause, EFFECT_KEYS_WAIT)
+        .stating([ReportedFailure::new(failure, /* fix */ None)]);
     Some(problem.with_fix(stored.map(ObstacleStatus::remediation)))
+}
+
+fn dead_events(relay: &RelayStatus) -> Option<Problem> {
+    let (events, are) = match relay.parked.settled {
+        0 => return None,
+        1 => ("1 rejected event".to_owned(), "is"),
+        count => (counted(count, "rejected event"), "are"),
+    };
+    let cause = format!(
+        "{events} reached no dead-letter destination, and {are} dead in the table of parked events"
+    );
+    let effect = "consumers do not get such an event, and later events of its key pass it";
+    let fix = format!(
+        "see why each was rejected with `{PARKED_LIST}`; remove that cause and run \
+         `{PARKED_RETRY} --id ID`, or discard the event with `{PARKED_SKIP} --id ID --reason 'WHY'`"
+    );
+    Some(Problem::new(Kind::DeadEvents, Warning, cause, effect).with_fix(fix))
 }
 
 /// Reports the progress of the obstacles that are catching up.
@@ -325,14 +401,15 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem {
         since: parked.obstacles.first()?.since,
         fix: main.remediation() + &list_hint.unwrap_or_default(),
-        ..Problem::new(Kind::Parked, Warning, parked.summary()?, &effect)
+        ..Problem::new(Kind::Parked, Warning, parked.summary(relay.window_full)?, &effect)
+            .stating([main.failure()])
     })
 }
 
 fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
     // Take the most urgent of the gaps that no running backfill is closing.
     let gaps = RankedGaps::outside_backfill(monitor);
-    let gap = gaps.headline()?;
+    let (gap, cause) = gaps.most_urgent()?;
     // A gap without a table concerns the slot as a whole.
     let tables_need_no_operator =
         monitor.gaps.iter().all(|gap| gap.table.is_none() || gap.fix.is_none());
@@ -344,11 +421,9 @@ fn most_urgent_gap(monitor: &SlotReport) -> Option<Problem> {
         Some(_) => (Critical, "these rows are not delivered until an operator acts"),
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };
-    // The detail is the reason for the most urgent gap.
-    let max_gaps = 1;
-    let detail = gaps.causes(max_gaps).next();
-    let fix = gap.fix.unwrap_or(NO_ACTION.to_owned());
-    Some(Problem { detail, fix, ..Problem::new(Kind::Gap, severity, gap.text, effect) })
+    let problem = Problem::new(Kind::Gap, severity, cause, effect).stating(gap.failure.clone());
+    let fix = gap.fix.clone().unwrap_or(NO_ACTION.to_owned());
+    Some(Problem { detail: Some(gap.reason.clone()), fix, ..problem })
 }
 
 fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
@@ -418,8 +493,10 @@ fn column_problems(columns: &ColumnReport) -> Vec<Problem> {
         ),
         (Kind::RenamedColumn, &columns.outdated_names, "delivery continues"),
     ] {
-        for (table, advice) in found {
-            let problem = Problem::from_advice(kind, Warning, advice.clone(), effect);
+        for (table, failure) in found {
+            let problem = Problem::new(kind, Warning, &failure.error, effect)
+                .with_fix(failure.fix.clone())
+                .stating([failure.clone()]);
             problems.push(Problem { subject: Some(table.clone()), ..problem });
         }
     }
@@ -450,7 +527,11 @@ fn schedule_problems(status: &ScheduleStatus) -> [Option<Problem>; 2] {
         ..Problem::new(kind, Warning, cause, "these events wait in the schedule table")
             .with_fix(fix)
     };
-    let failed = status.error().map(|(cause, fix)| problem(Kind::ScheduleFailed, cause, fix));
+    let failed = status.error().map(|(cause, fix)| {
+        let failure = ReportedFailure::new(&cause, fix.clone());
+        let failure = failure.with_held_column(status.held_column.as_deref());
+        problem(Kind::ScheduleFailed, cause, fix).stating([failure])
+    });
     let overdue = status
         .overdue_message()
         .map(|cause| problem(Kind::ScheduleOverdue, cause, Some(overdue_fix.to_owned())));

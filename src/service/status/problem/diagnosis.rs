@@ -90,18 +90,16 @@ impl<'a> Diagnosis<'a> {
         }
 
         let runbook = alert.runbook_url.as_ref().map(|url| format!("see {url}"));
-        let fix = alert.fix.clone().or(runbook);
+        let fix = condition.fix.clone().or(runbook);
         // The alert becomes a problem of its own. `relation.effect` is a text that says what it means for delivery.
-        let problem = Problem::new(Kind::Alert, severity, condition, relation.effect).with_fix(fix);
-        // The description begins with the condition, which is already the problem's cause.
-        let detail = alert.description.as_deref().map(|description| {
-            let rest = description.strip_prefix(condition.as_str()).unwrap_or(description);
-            rest.trim_start_matches([':', ' ']).to_owned()
-        });
+        let cause = &condition.headline;
+        let problem = Problem::new(Kind::Alert, severity, cause, relation.effect).with_fix(fix);
+        let detail = Some(condition.details.join("; ")).filter(|detail| !detail.is_empty());
         self.problems.push(Problem {
             subject,
             since: alert.since.unwrap_or(problem.since),
             detail,
+            failures: condition.failures.clone(),
             runbook: alert.runbook_url.clone(),
             alerts: vec![alert.name.clone()],
             ..problem
@@ -112,7 +110,10 @@ impl<'a> Diagnosis<'a> {
     fn slot_holders(&self, metric: M) -> Vec<Problem> {
         // Any problem that delays delivery, such as a halt or a sink's outage, also holds back the confirmed position.
         let delays = self.related_problems(metric, Relation::DELAY.causes);
-        let mut on_server = Vec::from_iter(latent::awaited_standby(self.monitor));
+        // The problem of a stall names an awaited standby itself.
+        let is_stalled = delays.iter().any(|problem| problem.kind == Kind::Stalled);
+        let standby = latent::awaited_standby(self.monitor).filter(|_| !is_stalled);
+        let mut on_server = Vec::from_iter(standby);
         // The transactions are sorted by age. The oldest explains the slot's lag only if it is at least as old as that lag.
         if let Some(oldest) = self.monitor.holding.first()
             && self.monitor.lag.lag_seconds.is_none_or(|lag| oldest.age_seconds >= lag)

@@ -118,5 +118,5 @@ pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
         sink.name,
         blocked.reason
     );
-    Some(latent_problem(cause, blocked.fix.clone()))
+    Some(latent_problem(cause, blocked.fix.clone()).stating([blocked.failure(&sink.name)]))
 }

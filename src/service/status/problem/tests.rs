@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::service::status::AlertStatus;
+use crate::service::status::{AlertStatus, Explanation};
 
 const NO_ALERTS: &[(&str, &str)] = &[];
 
@@ -16,7 +16,7 @@ fn status(document: Value, alerts: &[(&str, &str)]) -> StatusSnapshot {
     let alert = |(metric, severity): &(&str, &str)| {
         let alert = json!({"name": metric, "metric": metric, "severity": severity, "state": "firing", "rule": "", "labels": {}});
         AlertStatus {
-            condition: Some("too high".to_owned()),
+            condition: Some(Explanation::new("too high".to_owned())),
             ..serde_json::from_value(alert).unwrap()
         }
     };
@@ -124,7 +124,8 @@ fn a_refused_reload_is_a_problem_that_names_its_line() {
 #[test]
 fn the_detail_of_an_alert_does_not_repeat_its_cause() {
     let mut status = status(json!({"state": "streaming"}), &[("slot_lag_seconds", "warning")]);
-    status.alerts[0].description = Some("too high: event `7` is late".to_owned());
+    let condition = Explanation::new("too high".to_owned());
+    status.alerts[0].condition = Some(condition.with_details(["event `7` is late".to_owned()]));
     let problem = ProblemTracker::default().update(&status).remove(0);
     assert_eq!(problem.cause, "too high");
     assert_eq!(problem.detail.as_deref(), Some("event `7` is late"));

@@ -17,8 +17,7 @@ use super::{Fixture, REJECT_LARGE_EVENTS};
 use crate::support::{Browser, Relay, Server, Settings, list_parked, wait_until};
 
 /// A JavaScript expression that returns the commands that the web UI offers for copying.
-const COPYABLE_COMMANDS_JS: &str =
-    "[...document.querySelectorAll('.command code')].map((it) => it.textContent)";
+const COPYABLE_COMMANDS_JS: &str = "[...document.querySelectorAll('#now .command code, #parked .command code')].map((it) => it.textContent)";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
@@ -82,8 +81,8 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
 
     let status = run_on_terminal(settings, "pgoutbox status -c orders.yaml --verbose");
     assert_has_line_with(&status, &["27 events are parked"]);
-    assert_has_line_with(&status, &["last error", "topic"]);
-    assert_has_line_with(&status, &["26 events", &large_event_id, "exceeds"]);
+    assert_has_line_with(&status, &["26 events", &large_event_id]);
+    assert_eq!(status.matches("exceeds").count(), 1, "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,11 +101,11 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
     relay
         .wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small_event_id)
         .await;
-    // The line must say that the small event is only waiting, and put the size error ("an event of …") after the large event's ID.
+    // The line must say that the small event is only waiting, and name the large event as the cause.
     let status = run_on_terminal(&settings, "pgoutbox status -c orders.yaml --verbose");
     assert_has_line_with(
         &status,
-        &["held by", &small_event_id, "waiting", &format!("`{large_event_id}`: an event of")],
+        &["held by", &small_event_id, "waiting", &format!("for event `{large_event_id}`")],
     );
 }
 

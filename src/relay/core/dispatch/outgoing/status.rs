@@ -9,10 +9,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::SinkDispatcher;
+use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::core::unsettled::Unsettled;
 use crate::relay::report::journal::Traffic;
-use crate::relay::report::state::{BlockedDestination, OldestUnsettledEvent, SinkStatus, State};
+use crate::relay::report::state::{
+    BlockedDestination, OldestUnsettledEvent, ReportedFailure, SinkStatus,
+};
 use crate::sink::Report;
 
 /// The reason that is shown for an event that may only be waiting for the rate limit.
@@ -76,10 +79,10 @@ impl SinkDispatcher {
             .collect()
     }
 
-    /// The relay's state, which is blocked or halted, if the whole sink accepts no events. Otherwise returns `None`.
-    pub fn state(&self) -> Option<State> {
+    /// Why the whole sink accepts no events, if that is so and the sink is not paused.
+    pub fn unexpected_outage(&self) -> Option<&Failure> {
         // The broker of a paused sink may well be down for maintenance.
-        if self.is_paused() { None } else { self.blocked.state() }
+        if self.is_paused() { None } else { self.blocked.sink_failure() }
     }
 
     /// The sink's connection, blocked destinations, delivery count and topic changes. Other fields keep their defaults.
@@ -129,14 +132,26 @@ impl SinkDispatcher {
         let Unsettled { event, .. } =
             self.order.events().find(|event| event.origin.number() == Some(number))?;
         let destination = event.destination.name();
-        let pause = self.pause_failure().map(ToString::to_string);
-        let reason = pause.or_else(|| self.blocked.reason(&destination));
-        Some(OldestUnsettledEvent {
-            event: String::from_utf8_lossy(&event.id).into_owned(),
+        let id = String::from_utf8_lossy(&event.id);
+        let mut unsettled = OldestUnsettledEvent {
+            event: id.to_string(),
             sink: self.name.clone(),
-            reason: reason.or_else(|| self.is_rate_limited.then(|| RATE_LIMITED_REASON.to_owned())),
-            destination: destination.into_owned(),
+            destination: destination.to_string(),
             committed_at: Timestamp::from_micros(event.transaction.commit_time_micros),
-        })
+            ..OldestUnsettledEvent::default()
+        };
+
+        if let Some(pause) = self.pause_failure() {
+            unsettled.reason = Some(pause.to_string());
+        } else if let Some(failure) = self.blocked.sink_failure() {
+            let failure = ReportedFailure::of_delivery(&self.name, None, failure);
+            unsettled = unsettled.with_failure(&id, failure);
+        } else if let Some(failure) = self.blocked.destination_failure(&destination) {
+            let failure = ReportedFailure::of_delivery(&self.name, Some(&*destination), failure);
+            unsettled = unsettled.with_failure(&id, failure);
+        } else if self.is_rate_limited {
+            unsettled.reason = Some(RATE_LIMITED_REASON.to_owned());
+        }
+        Some(unsettled)
     }
 }

@@ -2,7 +2,7 @@
 
 import { make, prose } from "../dom.js";
 import { describeError } from "./api.js";
-import { announce, button } from "./render.js";
+import { announceError, button } from "./render.js";
 
 /**
  * Shows a dialog, and calls `act` with its fields on confirmation. If that fails, the dialog stays open with the error.
@@ -24,7 +24,7 @@ export function confirmAction({ title, content, confirmLabel }, act) {
       dialog.close();
     } catch (failure) {
       if (dialog.open) error.replaceChildren(...prose(describeError(failure)));
-      else announce(describeError(failure));
+      else announceError(describeError(failure));
     }
   });
   dialog.onclose = () => dialog.remove();

@@ -3,7 +3,7 @@
 import { find, make, rate } from "../dom.js";
 import { pauseButton } from "./pause.js";
 import { dateAndTime, patch, sum } from "./render.js";
-import { sinkState } from "./summary.js";
+import { sinkState, waitingCount } from "./summary.js";
 
 /** @import { Page, PathTraffic, Topology } from "./types.js" */
 
@@ -44,7 +44,7 @@ function pathFigures(paths, page) {
   if (!page.traffic.length) return null;
   const eventsPerSecond = sum(paths.map((path) => path.rate));
   const queued = sum(paths.map((path) => path.queued));
-  return make("p", { class: "note" }, `${rate(eventsPerSecond)} · ${queued.toLocaleString("en")} queued`);
+  return make("p", { class: "note" }, `${rate(eventsPerSecond)} · ${waitingCount(queued, page)} queued`);
 }
 
 /**
@@ -62,6 +62,6 @@ function sinkCard({ name, kind }, page) {
   const description = make("div", {},
     make("b", {}, name), " ", make("span", { class: "note" }, SINK_KINDS[kind] ?? kind),
     make("p", { class: "outcome" }, pause?.until ? `${text} until ${dateAndTime(pause.until)}` : text),
-    total ? make("p", { class: "note" }, `${rate(total.rate)} · ${total.waiting.toLocaleString("en")} queued or parked`) : null);
+    total ? make("p", { class: "note" }, `${rate(total.rate)} · ${waitingCount(total.waiting, page)} queued or parked`) : null);
   return make("li", { "data-key": name, "data-tone": tone }, description, canPause ? pauseButton(name, pause) : null);
 }

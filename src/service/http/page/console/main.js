@@ -1,6 +1,7 @@
 // Updates the operator's console, which is the part of the web UI that acts on the relay. The page calls it after each poll.
 
 import { find } from "../dom.js";
+import { topEntries } from "./causes.js";
 import { displayFlow } from "./flow.js";
 import { displayParkedKeys } from "./parked.js";
 import { counted } from "./render.js";
@@ -20,8 +21,8 @@ export function displayConsole(page) {
  * Warns above the latest events, which look healthy during an outage because queued events are not among them.
  * @param {Page} page
  */
-function displayBacklogWarning({ undelivered_events: undelivered, problems }) {
+function displayBacklogWarning({ undelivered_events: undelivered, window_at_limit: mayBeMore, attention }) {
   const warning = find("#backlog");
-  warning.hidden = !undelivered || !problems.length;
-  warning.textContent = `Not delivered yet: ${counted(undelivered, "event")}. This list omits events that are queued for a sink.`;
+  warning.hidden = !undelivered || !topEntries({ attention }).length;
+  warning.textContent = `Not delivered yet: ${mayBeMore ? "at least " : ""}${counted(undelivered, "event")}. This list omits events that are queued for a sink.`;
 }

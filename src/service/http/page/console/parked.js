@@ -3,7 +3,7 @@
 import { bytes, find, make, prose } from "../dom.js";
 import { ask, describeError } from "./api.js";
 import { confirmAction, textField } from "./dialog.js";
-import { announce, button, counted, dateAndTime, factList, patch } from "./render.js";
+import { announce, announceError, button, counted, dateAndTime, factList, patch } from "./render.js";
 import { PAUSED_CODE, isFailing } from "./summary.js";
 
 /** @import { Page, ParkedEvent, ParkedKey } from "./types.js" */
@@ -34,7 +34,7 @@ let loadedFigures = "";
 
 /** @param {Page} page */
 export function displayParkedKeys(page) {
-  const isHeadlineAboutKeys = ["parked", "halted", "blocked"].includes(page.problems[0]?.kind);
+  const isHeadlineAboutKeys = ["parked", "halted", "blocked"].includes(page.attention[0]?.kind ?? "");
   find("#stuck").hidden = !isHeadlineAboutKeys || !page.parked.some(isFailing);
 
   if (page.parked.length) loadIfDue(JSON.stringify(page.parked, ["text"]));
@@ -173,7 +173,7 @@ async function retry(event) {
     announce(`Asked the relay to retry ${counted(events, "event")}.`);
     load();
   } catch (error) {
-    announce(describeError(error));
+    announceError(describeError(error));
   }
 }
 

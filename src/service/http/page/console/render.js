@@ -3,6 +3,8 @@
 
 import { find, make, prose } from "../dom.js";
 
+const NOTICE_DURATION_MS = 10_000;
+
 /**
  * Makes the children of `parent` equal to `children`. It keeps each node that has the tag and the `data-key` of a new one.
  * @param {Element} parent
@@ -88,13 +90,32 @@ export function runbookLink(url, label) {
 }
 
 /**
- * Reports the outcome of an action, until the operator dismisses it or acts again.
+ * Reports that an action has succeeded. The notice disappears by itself, unless it has warnings.
+ * @param {string} outcome
+ * @param {string[]} warnings
+ */
+export function announce(outcome, ...warnings) {
+  const content = showNotice([outcome, ...warnings]);
+  if (!warnings.length) setTimeout(() => content.parentElement?.replaceChildren(), NOTICE_DURATION_MS);
+}
+
+/**
+ * Reports that an action has failed, until the operator dismisses the notice or acts again.
+ * @param {string} error
+ */
+export function announceError(error) {
+  showNotice([error]);
+}
+
+/**
+ * Replaces the notice, and returns the element that holds its text.
  * @param {string[]} sentences
  */
-export function announce(...sentences) {
+function showNotice(sentences) {
   const notice = find("#notice");
-  const paragraphs = sentences.map((text) => make("p", {}, ...prose(text)));
-  notice.replaceChildren(make("div", {}, ...paragraphs), button("dismiss", "Dismiss", () => notice.replaceChildren()));
+  const content = make("div", {}, ...sentences.map((text) => make("p", {}, ...prose(text))));
+  notice.replaceChildren(content, button("dismiss", "Dismiss", () => notice.replaceChildren()));
+  return content;
 }
 
 /**

@@ -14,6 +14,7 @@ export function verdict(page) {
   if (state === "standby") return "Standing by";
   if (state !== "streaming") return "Delivery is interrupted";
   if (page.paused.length && page.paused.length === page.sinks.length) return "Delivery is paused";
+  if (page.attention.some(({ kind, severity }) => kind === "stalled" && severity !== "info")) return "No events are arriving";
   if (page.sinks.some((sink) => sinkState(sink, page).tone === "bad")) return "Some events are not flowing";
   if (page.parked.some(isFailing)) return "Some events are stuck";
   if (tone === "bad" || tone === "warning") return "Running, but needs attention";
@@ -45,4 +46,13 @@ export function sinkState(sink, page) {
  */
 export function isFailing(cause) {
   return cause.code !== PAUSED_CODE && !cause.catching_up;
+}
+
+/**
+ * Formats a number of waiting events. While the window has no room, more can wait in the source.
+ * @param {number} count
+ * @param {Page} page
+ */
+export function waitingCount(count, page) {
+  return `${count && page.window_at_limit ? "at least " : ""}${count.toLocaleString("en")}`;
 }

@@ -8,10 +8,9 @@
  * @property {string} now
  * @property {string} [group] Only a Cassandra relay has a group.
  * @property {{state: string, tone: Tone, text: string}} headline
- * @property {Problem[]} problems
- * @property {{text: string}[]} gaps
- * @property {{name: string}[]} alerts
+ * @property {Attention[]} attention
  * @property {number} undelivered_events
+ * @property {boolean} window_at_limit
  * @property {Topology} topology
  * @property {Sink[]} sinks
  * @property {Pause[]} paused
@@ -19,7 +18,13 @@
  * @property {ParkedCause[]} parked
  */
 
-/** @typedef {{kind: string, cause: string, detail: string | null, fix: string}} Problem */
+/**
+ * @typedef {object} Attention
+ * @property {"problems" | "gaps" | "parked" | "warnings"} section
+ * @property {{kind: string, sink?: string}} origin
+ * @property {"critical" | "warning" | "info"} severity
+ * @property {string | null} kind
+ */
 
 /**
  * @typedef {object} Topology
@@ -55,7 +60,10 @@
 /**
  * @typedef {object} ParkedCause
  * @property {string} text
- * @property {string} reason
+ * @property {string} brief
+ * @property {number | null} attention
+ * @property {boolean} waits_for_sink
+ * @property {string} event
  * @property {string} fix
  * @property {string} sink
  * @property {string} destination

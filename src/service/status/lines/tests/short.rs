@@ -38,13 +38,14 @@ fn polling_and_cassandra_show_their_own_backlog() {
 #[test]
 fn a_rejection_and_its_fix_appear_once_in_every_state() {
     let (mut relay, monitor) = with_missing_topic();
-    let reason = format!("delivery has stopped: {MISSING_TOPIC}");
-    for state in [
-        State::Streaming,
-        State::Blocked { reason: reason.clone() },
-        State::Halted { reason, fix: Some(CREATE_TOPIC.to_owned()) },
+    let failure = relay.parked.obstacles[0].failure();
+    let causes = vec![Statement::new("delivery has stopped", failure)];
+    for (state, causes) in [
+        (State::Streaming, Vec::new()),
+        (State::blocked_by(&causes), causes.clone()),
+        (State::halted_by(&causes), causes.clone()),
     ] {
-        relay.state = state;
+        relay.set_state(state, causes);
         assert_once(
             &render_short(&relay, &monitor),
             &[MISSING_TOPIC, CREATE_TOPIC, "starting with event `7`"],
@@ -73,6 +74,7 @@ fn warnings_that_are_not_problems_are_shown() {
         destination: Some("orders".to_owned()),
         reason: "no leader".to_owned(),
         fix: Some("start the broker".to_owned()),
+        ..BlockedDestination::default()
     }];
     monitor.seconds_to_full_disk = Some(200.0);
     monitor.walsender.as_mut().unwrap().busy_seconds = Some(30.0);
@@ -151,17 +153,17 @@ fn with_missing_topic() -> (RelayStatus, SlotReport) {
         destination: Some("orders".to_owned()),
         reason: MISSING_TOPIC.to_owned(),
         fix: Some(CREATE_TOPIC.to_owned()),
+        ..BlockedDestination::default()
     }];
-    let reason = Some(format!("waiting behind another event: {MISSING_TOPIC}"));
-    relay.blocked_by = Some(OldestUnsettledEvent { reason, ..OldestUnsettledEvent::default() });
+    let failure = relay.parked.obstacles[0].failure();
+    relay.blocked_by = Some(OldestUnsettledEvent::default().with_failure("7", failure));
     relay.last_error =
         Some(LastError { at: Timestamp::default(), reason: MISSING_TOPIC.to_owned() });
     (relay, monitor)
 }
 
 fn status_with_problems(relay: &RelayStatus, monitor: &SlotReport) -> StatusSnapshot {
-    let status = status_of(relay, monitor);
-    StatusSnapshot { problems: ProblemTracker::default().update(&status), ..status }
+    status_of(relay, monitor).diagnosed()
 }
 
 fn render_short(relay: &RelayStatus, monitor: &SlotReport) -> String {

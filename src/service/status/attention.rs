@@ -1,0 +1,288 @@
+//! Builds the one list of what needs attention in a relay. `pgoutbox status` and the web UI render
+//! this list, and alerts are worded from its [`Problem`]s.
+//!
+//! Each failure belongs to exactly one entry, which states its error and its fix. Any other part
+//! of the status that has [the same failure](ReportedFailure::is_same_as) becomes a consequence of
+//! that entry, and gives only counts and names.
+//!
+//! The relay builds the list, and `/status` includes it. For a relay that is too old for that, a
+//! command builds it from the other fields, in which it cannot recognize every repetition.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+
+use super::gaps::{describe_gap, describe_size};
+use super::{Problem, ProblemKind, RankedGaps, StatusSnapshot, Tone};
+use crate::config::Severity;
+use crate::postgres::monitor::SlotReport;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::report::state::{
+    ObstacleStatus, Origin, RelayStatus, ReportedFailure, StatedFailures,
+};
+use crate::routing::Destination;
+
+/// How many gaps the list has. The views count the others.
+pub const MAX_LISTED_GAPS: usize = 5;
+
+/// How many causes of parked events the list has. The views count the others.
+pub(super) const MAX_LISTED_OBSTACLES: usize = 5;
+
+/// One thing that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Attention {
+    pub section: Section,
+    /// The origin of the entry's first failure.
+    pub origin: Origin,
+    pub severity: Severity,
+    pub cause: String,
+    pub fix: Option<String>,
+    /// This and the next five fields are those of the entry's [`Problem`], if it has one.
+    pub kind: Option<ProblemKind>,
+    pub effect: Option<String>,
+    pub since: Option<Timestamp>,
+    pub detail: Option<String>,
+    pub alerts: Vec<String>,
+    pub runbook: Option<String>,
+    pub consequences: Vec<Consequence>,
+    /// The failures that belong to this entry.
+    #[serde(skip)]
+    pub failures: StatedFailures,
+}
+
+/// The part of a view in which something is shown. The list is sorted in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Section {
+    /// What is wrong now. The first such entry is the relay's headline.
+    Problems,
+    Gaps,
+    Parked,
+    /// Risks that do not affect delivery yet. An unknown section of a newer relay is read as this.
+    #[serde(other)]
+    Warnings,
+}
+
+/// Something that follows from an entry's failure. Its text has neither the error nor the fix.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Consequence {
+    pub section: Section,
+    pub text: String,
+}
+
+/// Returns what needs attention in `status`, whose `problems` must be filled in. Within a section,
+/// the most severe entry comes first.
+pub fn list_attention(status: &StatusSnapshot) -> Vec<Attention> {
+    let mut list = AttentionList::default();
+    list.add_problems(&status.problems);
+    list.add_obstacles(&status.relay, status.relay_clock_time());
+    list.add_blocked_destinations(&status.relay);
+    list.add_parking_failures(&status.relay);
+    list.add_oldest_event(&status.relay);
+    list.add_gaps(status);
+    list.add_monitor_failure(&status.monitor);
+    list.add_monitor_warnings(&status.monitor);
+
+    let AttentionList(mut entries) = list;
+    entries.sort_by_key(|it| (it.section, Reverse(it.severity), it.kind.is_none(), it.kind));
+    entries
+}
+
+impl Attention {
+    /// Creates a warning whose `cause` quotes `failure`, and which has that failure's fix.
+    fn warning(section: Section, cause: String, failure: ReportedFailure) -> Self {
+        Self {
+            section,
+            origin: failure.origin.clone(),
+            severity: Severity::Warning,
+            cause,
+            fix: failure.fix.clone(),
+            kind: None,
+            effect: None,
+            since: None,
+            detail: None,
+            alerts: Vec::new(),
+            runbook: None,
+            consequences: Vec::new(),
+            failures: StatedFailures::of([failure]),
+        }
+    }
+
+    fn of_problem(problem: Problem) -> Self {
+        let first_failure = problem.failures.as_slice().first();
+        Self {
+            section: Section::Problems,
+            origin: first_failure.map(|failure| failure.origin.clone()).unwrap_or_default(),
+            severity: problem.severity,
+            cause: problem.cause,
+            fix: Some(problem.fix),
+            kind: Some(problem.kind),
+            effect: Some(problem.effect),
+            since: Some(problem.since),
+            detail: problem.detail,
+            alerts: problem.alerts,
+            runbook: problem.runbook,
+            consequences: Vec::new(),
+            failures: problem.failures,
+        }
+    }
+
+    /// Returns the tone, which determines the color in which the entry is shown.
+    pub fn tone(&self) -> Tone {
+        super::problem::tone_of(self.severity)
+    }
+
+    /// Takes over the severity, the alerts and the failures of an entry that would repeat this one.
+    fn absorb(&mut self, other: Self) {
+        let has_fix = |entry: &Self| entry.failures.as_slice().iter().any(|it| it.fix.is_some());
+        // Without the fix of a failure, a problem has only general advice.
+        if !has_fix(self) && has_fix(&other) {
+            self.fix = other.fix;
+        }
+        self.severity = self.severity.max(other.severity);
+        self.alerts.extend(other.alerts);
+        self.failures.add_all(&other.failures);
+    }
+
+    fn add_consequence(&mut self, section: Section, text: String) {
+        self.consequences.push(Consequence { section, text });
+    }
+}
+
+#[derive(Default)]
+struct AttentionList(Vec<Attention>);
+
+impl AttentionList {
+    /// Appends `entry`, unless an earlier one states its failures. It then returns that one, to
+    /// which the caller can add a consequence.
+    fn add(&mut self, entry: Attention) -> Option<&mut Attention> {
+        let Some(index) = self.0.iter().position(|it| it.failures.covers(&entry.failures)) else {
+            self.0.push(entry);
+            return None;
+        };
+        let earlier = self.0.get_mut(index)?;
+        earlier.absorb(entry);
+        Some(earlier)
+    }
+
+    fn add_problems(&mut self, problems: &[Problem]) {
+        // The problem of the relay's state comes first, because only it can have several failures.
+        let mut problems = problems.to_vec();
+        problems.sort_by_key(|problem| !problem.kind.describes_state());
+        for problem in problems {
+            let consequence = problem.cause_without_error().unwrap_or(&problem.effect).to_owned();
+            if let Some(earlier) = self.add(Attention::of_problem(problem)) {
+                earlier.add_consequence(Section::Problems, consequence);
+            }
+        }
+    }
+
+    fn add_obstacles(&mut self, relay: &RelayStatus, now: Timestamp) {
+        for obstacle in relay.failing_obstacles().take(MAX_LISTED_OBSTACLES) {
+            let mut entry =
+                Attention::warning(Section::Parked, obstacle.describe(now), obstacle.failure());
+            // Stored events that cannot be read all have the fix of that failure.
+            let is_unreadable = obstacle.parked > 0 && relay.parked.retry_failure.is_some();
+            entry.fix = (!is_unreadable).then(|| obstacle.remediation());
+            if let Some(earlier) = self.add(entry) {
+                earlier.add_consequence(Section::Parked, obstacle.describe_events(now));
+            }
+        }
+    }
+
+    /// Adds the blocked destinations for which no held or parked events wait.
+    fn add_blocked_destinations(&mut self, relay: &RelayStatus) {
+        let of_obstacles =
+            StatedFailures::of(relay.failing_obstacles().map(ObstacleStatus::failure));
+        for sink in &relay.sinks {
+            let is_stopped = sink.outage().is_some() || relay.is_paused(&sink.name);
+            for blocked in &sink.blocked {
+                // The outage of a whole sink is a problem.
+                let Some(destination) = &blocked.destination else { continue };
+                let failure = blocked.failure(&sink.name);
+                if (is_stopped && !blocked.outlasts_outage) || of_obstacles.contains(&failure) {
+                    continue;
+                }
+
+                let label = Destination::label(destination);
+                let subject = format!("`{label}` of sink `{}` is blocked", sink.name);
+                let cause = format!("{subject}: {}", blocked.reason);
+                if let Some(earlier) =
+                    self.add(Attention::warning(Section::Problems, cause, failure))
+                {
+                    earlier.add_consequence(Section::Problems, subject);
+                }
+            }
+        }
+    }
+
+    fn add_parking_failures(&mut self, relay: &RelayStatus) {
+        for (subject, error) in [
+            ("cannot deliver parked events", &relay.parked.retry_failure),
+            ("cannot park events", &relay.parked.failure),
+        ] {
+            let Some(error) = error else { continue };
+            let failure = ReportedFailure::new(error, /* fix */ None);
+            self.add(Attention::warning(Section::Parked, format!("{subject}: {error}"), failure));
+        }
+    }
+
+    /// Adds the failure of the event that holds back the confirmed position.
+    fn add_oldest_event(&mut self, relay: &RelayStatus) {
+        let Some(oldest) = &relay.blocked_by else { return };
+        let Some((event, failure)) = oldest.failed_event.as_ref().zip(oldest.failure.clone())
+        else {
+            return;
+        };
+        if relay.outage_of(&oldest.sink).is_none() && !relay.is_paused(&oldest.sink) {
+            let cause = format!("event `{event}` cannot be delivered: {}", failure.error);
+            self.add(Attention::warning(Section::Parked, cause, failure));
+        }
+    }
+
+    /// Adds the gaps, apart from the most urgent one if a problem describes that.
+    fn add_gaps(&mut self, status: &StatusSnapshot) {
+        let has_problem = status.problems.iter().any(|problem| problem.kind == ProblemKind::Gap);
+        let gaps = RankedGaps::outside_backfill(&status.monitor);
+        for gap in gaps.iter().take(MAX_LISTED_GAPS).skip(usize::from(has_problem)) {
+            let failure = gap.failure.clone().unwrap_or_default();
+            let entry = Attention {
+                severity: if gap.fix.is_some() { Severity::Critical } else { Severity::Warning },
+                fix: gap.fix.clone(),
+                failures: StatedFailures::of(gap.failure.clone()),
+                ..Attention::warning(Section::Gaps, describe_gap(gap), failure)
+            };
+            if let Some(earlier) = self.add(entry) {
+                earlier.add_consequence(Section::Problems, describe_size(gap));
+            }
+        }
+    }
+
+    fn add_monitor_failure(&mut self, monitor: &SlotReport) {
+        let Some(error) = &monitor.lag.failure else { return };
+        let outdated = match monitor.lag.looked_at {
+            Some(at) => format!("the database's figures are from {}", at.format_time_of_day()),
+            None => "the database's figures are unknown".to_owned(),
+        };
+        let cause = format!("{outdated}, because the last check failed: {error}");
+        let failure = ReportedFailure::new(error, /* fix */ None).with_origin(Origin::Database);
+        if let Some(earlier) = self.add(Attention::warning(Section::Problems, cause, failure)) {
+            earlier.add_consequence(Section::Problems, outdated);
+        }
+    }
+
+    fn add_monitor_warnings(&mut self, monitor: &SlotReport) {
+        // The status of an older relay has the warnings only as text, which includes their fixes.
+        let dangers = if monitor.dangers.is_empty() {
+            monitor.warnings.iter().map(|text| ReportedFailure::new(text, /* fix */ None)).collect()
+        } else {
+            monitor.dangers.clone()
+        };
+        for danger in dangers {
+            self.add(Attention::warning(Section::Warnings, danger.error.clone(), danger));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
