@@ -244,6 +244,32 @@ tests:
       - eval_time: 12m
         alertname: PgoutboxParkingFull
         exp_alerts: []
+  - name: PgoutboxDeadEvents
+    interval: 15s
+    input_series:
+      - series: 'pgoutbox_dead_events{job="pgoutbox", instance="a:7432", relay="orders"}'
+        values: "0 2x40 0x20"
+      - series: 'pgoutbox_dead_events{job="pgoutbox", instance="b:7432", relay="payments"}'
+        values: "0x60"
+    alert_rule_test:
+      - eval_time: 0s
+        alertname: PgoutboxDeadEvents
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: PgoutboxDeadEvents
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: pgoutbox
+              instance: a:7432
+              relay: orders
+            exp_annotations:
+              summary: "orders: 2 rejected events are dead in the table"
+              description: "Consumers do not get these events, and later events of their keys pass them."
+              runbook_url: docs/runbooks/dead-events.md
+      - eval_time: 12m
+        alertname: PgoutboxDeadEvents
+        exp_alerts: []
   - name: PgoutboxWindowFull
     interval: 15s
     input_series:

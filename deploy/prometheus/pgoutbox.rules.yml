@@ -102,6 +102,15 @@ groups:
           summary: "{{ $labels.relay }}: the parked events table is {{ $value | humanizePercentage }} full"
           description: "At the limit, undeliverable events wait in memory and WAL accumulates."
           runbook_url: docs/runbooks/parking-full.md
+      - alert: PgoutboxDeadEvents
+        expr: pgoutbox_dead_events > 0
+        for: 15s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.relay }}: {{ $value }} rejected events are dead in the table"
+          description: "Consumers do not get these events, and later events of their keys pass them."
+          runbook_url: docs/runbooks/dead-events.md
       - alert: PgoutboxWindowFull
         expr: |
           pgoutbox_window_full == 1

@@ -153,6 +153,7 @@ alerts:
     - parked_bytes: {above: 1MiB}
     - parked_keys: {above: 1}
     - parked_share: {above: 0.5}
+    - dead_events: {above: 0}
     - waiting_events: {above: 1}
     - oldest_unacknowledged_seconds: {above: 1m}
     - slot_confirmed_lag_bytes: {above: 1MiB}
