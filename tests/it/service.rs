@@ -8,5 +8,6 @@ pub(crate) mod status;
 pub(crate) mod page;
 mod proxies;
 mod incidents;
+mod attention;
 mod tls;
 mod endpoints;

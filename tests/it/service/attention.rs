@@ -1,0 +1,230 @@
+//! Tests that `status` and the web UI report faults that raise no error of their own, and that they
+//! stay quiet during ordinary operations.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::postgres::polling::PolledOutbox;
+use crate::support::{
+    Browser, Database, PrivatePostgres, Relay, Server, Settings, Topics, Webhook, kafka_brokers,
+    run_to_end, wait_until,
+};
+
+/// A topic with this setting rejects the events of [`insert_large_event`].
+const REJECT_LARGE_EVENTS: [(&str, &str); 1] = [("max.message.bytes", "2000")];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_replication_connection_is_reported_within_15_seconds() {
+    let server = PrivatePostgres::start(Server::Newest, &[]).await;
+    let database = Database::create_on(&server.cluster(), "frozen").await;
+    let settings = init_stdout_relay(&database).await;
+    let mut relay = Relay::streaming(&settings).await;
+    let mut browser = open_web_ui(&settings).await;
+
+    let walsender = wait_until("the walsender", async || database.walsender().await).await;
+    let frozen = FrozenProcess::new(walsender.pid.to_string());
+    let frozen_at = Instant::now();
+    database.insert("order", "a", 1).await;
+
+    let cause = "the relay receives nothing from the database";
+    browser.wait_for("#now", &["No events are arriving", cause]).await;
+    assert!(frozen_at.elapsed() < Duration::from_secs(15), "{:?}", frozen_at.elapsed());
+    assert_each_view_has_once(&mut browser, &settings, "stalled", &[cause]).await;
+
+    drop(frozen);
+    relay.wait_printed(1).await;
+    relay.wait_status("the stall to end", |it| it["problems"] == json!([])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_an_idle_database_nor_an_open_transaction_is_a_stall() {
+    let server = PrivatePostgres::start(Server::Newest, &[]).await;
+    let database = Database::create_on(&server.cluster(), "quiet").await;
+    let settings = init_stdout_relay(&database).await;
+    let mut relay = Relay::streaming(&settings).await;
+    assert_no_problem_in_four_samples(&mut relay).await;
+
+    let transaction = database.connect().await;
+    let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+                  SELECT 'order', 'a', 'happened', '{}' FROM generate_series(1, 1000)";
+    transaction.run(&format!("BEGIN; {insert}")).await;
+    assert_no_problem_in_four_samples(&mut relay).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_that_cannot_be_sent_raises_an_alert() {
+    let (database, topics, settings) = init_kafka_relay("dead").await;
+    topics.create("dead", /* partitions */ 1, /* replicas */ 1, &REJECT_LARGE_EVENTS).await;
+    let settings = settings.with("routes.0.dead_letter", json!({"topic": topics.name("dead")}));
+    let mut relay = Relay::streaming(&settings).await;
+    insert_large_event(&database, "a").await;
+
+    let has_alert = |it: &Value| it["problems"][0]["alerts"] == json!(["PgoutboxDeadEvents"]);
+    relay.wait_status("the alert", has_alert).await;
+    let mut browser = open_web_ui(&settings).await;
+    assert_each_view_has_once(&mut browser, &settings, "dead", &["no dead-letter destination"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_alert_receiver_is_a_problem_until_it_recovers() {
+    let database = Database::create(Server::Newest, "receiver").await;
+    let webhook = Webhook::start().await;
+    webhook.set_response_status(503);
+    // This rule fires for a healthy relay, so that there is a notification to send.
+    let rule = json!({"name": "SomebodyReads", "above": 0, "for": "0s", "severity": "info"});
+    let settings = init_stdout_relay(&database)
+        .await
+        .with("alerts.webhook", format!("http://127.0.0.1:{}", webhook.port()))
+        .with("alerts.rules", json!([{"slot_active": rule}]));
+    let mut relay = Relay::streaming(&settings).await;
+
+    let mut browser = open_web_ui(&settings).await;
+    assert_each_view_has_once(&mut browser, &settings, "receiver", &["alerts cannot be sent"])
+        .await;
+
+    webhook.set_response_status(200);
+    let has_recovered = |it: &Value| !it["problems"].to_string().contains("alert_receiver");
+    relay.wait_status("the receiver to recover", has_recovered).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_of_two_causes_is_stated_once_and_a_key_cannot_reverse_text() {
+    let (database, _topics, settings) = init_kafka_relay("causes").await;
+    let mut relay = Relay::streaming(&settings).await;
+    insert_large_event(&database, "a\u{202e}b").await;
+    database.insert("no topic", "c", 2).await;
+    let status = relay.wait_status("two parked events", |it| it["parked"]["events"] == 2).await;
+
+    let obstacles = status["parked"]["obstacles"].as_array().unwrap();
+    // The web UI shows no backticks, so only the longest text between them is compared.
+    let errors = obstacles.iter().map(|it| it["reason"].as_str().unwrap().split('`'));
+    let errors = Vec::from_iter(errors.map(|parts| parts.max_by_key(|it| it.len()).unwrap()));
+    let mut browser = open_web_ui(&settings).await;
+    browser.wait_for("#parked", &["the problem at the top", r"a\u{202e}b"]).await;
+    assert_each_view_has_once(&mut browser, &settings, "causes", &errors).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_activity_log_has_a_pause_and_its_end() {
+    let database = Database::create(Server::Newest, "logged").await;
+    let settings = init_stdout_relay(&database).await;
+    let _relay = Relay::streaming(&settings).await;
+    let mut browser = open_web_ui(&settings).await;
+
+    Relay::run_command_line(&settings, "pgoutbox pause --sink out --reason maintenance");
+    browser.wait_for("#happened", &["is paused", "maintenance"]).await;
+    Relay::run_command_line(&settings, "pgoutbox resume --sink out");
+    browser.wait_for("#happened", &["is paused", "has resumed"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_that_locks_a_polled_table_needs_no_operator() {
+    let outbox = PolledOutbox::create(Server::Newest, "locked").await;
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    let migration = outbox.database.connect().await;
+    migration.run("BEGIN; LOCK TABLE outbox").await;
+
+    let status = wait_until("polling to be suspended", async || {
+        outbox.database.sql().run("SELECT txid_current()").await;
+        relay.status().await.filter(|it| it["monitor"]["gaps"][0].is_object())
+    })
+    .await;
+    assert_eq!(status["monitor"]["gaps"][0]["fix"], Value::Null, "{status}");
+    assert!(!status["problems"].to_string().contains("critical"), "{status}");
+
+    migration.run("COMMIT").await;
+    relay.wait_status("polling to continue", |it| it["problems"] == json!([])).await;
+}
+
+/// Suspends a process until it is dropped.
+struct FrozenProcess(String);
+
+impl FrozenProcess {
+    fn new(pid: String) -> Self {
+        let process = Self(pid);
+        process.signal("STOP");
+        process
+    }
+
+    fn signal(&self, name: &str) {
+        run_to_end(Command::new("sh").args(["-c", r#"kill -s "$0" "$1""#, name, &self.0]));
+    }
+}
+
+impl Drop for FrozenProcess {
+    fn drop(&mut self) {
+        self.signal("CONT");
+    }
+}
+
+async fn init_stdout_relay(database: &Database) -> Settings {
+    database.create_outbox().await;
+    let settings = Settings::stdout(database);
+    Relay::init(&settings, &database.admin_url());
+    settings
+}
+
+/// Creates an outbox, and the topic `order`, which rejects large events.
+async fn init_kafka_relay(name_hint: &str) -> (Database, Topics, Settings) {
+    let database = Database::create(Server::Newest, name_hint).await;
+    database.create_outbox().await;
+    let topics = Topics::new(&kafka_brokers(), name_hint);
+    topics.create("order", /* partitions */ 1, /* replicas */ 1, &REJECT_LARGE_EVENTS).await;
+    let settings = Settings::new(&database, &topics);
+    Relay::init(&settings, &database.admin_url());
+    (database, topics, settings)
+}
+
+async fn insert_large_event(database: &Database, key: &str) {
+    let insert = format!(
+        "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+         VALUES ('order', '{key}', 'happened', jsonb_build_object('p', repeat('p', 3000)))"
+    );
+    database.sql().run(&insert).await;
+}
+
+async fn open_web_ui(settings: &Settings) -> Browser {
+    let mut browser = Browser::start().await;
+    browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
+    browser
+}
+
+/// Four samples of the monitor span more time than it needs to report a stall.
+async fn assert_no_problem_in_four_samples(relay: &mut Relay) {
+    let mut sampled_at = Value::Null;
+    for _ in 0..4 {
+        let status =
+            relay.wait_status("a sample", |it| it["monitor"]["looked_at"] != sampled_at).await;
+        assert_eq!(status["problems"], json!([]), "{status}");
+        sampled_at = status["monitor"]["looked_at"].clone();
+    }
+}
+
+/// Asserts that the web UI and `status` each have `texts` exactly once. If the environment variable
+/// `SCREENSHOTS` names a directory, this saves both views there under `name`.
+async fn assert_each_view_has_once(
+    browser: &mut Browser,
+    settings: &Settings,
+    name: &str,
+    texts: &[&str],
+) {
+    let page = browser.wait_for("body", texts).await;
+    let status = String::from_utf8(Relay::command(settings, "status", &[]).stdout).unwrap();
+    if let Some(directory) = std::env::var_os("SCREENSHOTS") {
+        let path = Path::new(&directory).join(name);
+        browser.resize(1000, 1500).await;
+        fs::write(path.with_extension("png"), browser.screenshot().await).unwrap();
+        fs::write(path.with_extension("txt"), &status).unwrap();
+    }
+    for view in [page, status] {
+        for text in texts {
+            assert_eq!(view.matches(text).count(), 1, "{text} in:\n{view}");
+        }
+    }
+}
