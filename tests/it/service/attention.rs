@@ -31,7 +31,7 @@ async fn a_frozen_replication_connection_is_reported_within_15_seconds() {
     let frozen_at = Instant::now();
     database.insert("order", "a", 1).await;
 
-    let cause = "the relay receives nothing from the database";
+    let cause = "relay receives nothing from the database";
     browser.wait_for("#now", &["No events are arriving", cause]).await;
     assert!(frozen_at.elapsed() < Duration::from_secs(15), "{:?}", frozen_at.elapsed());
     assert_each_view_has_once(&mut browser, &settings, "stalled", &[cause]).await;
@@ -85,7 +85,7 @@ async fn a_failing_alert_receiver_is_a_problem_until_it_recovers() {
     let mut relay = Relay::streaming(&settings).await;
 
     let mut browser = open_web_ui(&settings).await;
-    assert_each_view_has_once(&mut browser, &settings, "receiver", &["alerts cannot be sent"])
+    assert_each_view_has_once(&mut browser, &settings, "receiver", &["cannot be sent to the"])
         .await;
 
     webhook.set_response_status(200);

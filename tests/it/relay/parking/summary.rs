@@ -82,7 +82,7 @@ async fn every_view_gives_the_total_and_names_the_event_that_caused_it() {
     let status = run_on_terminal(settings, "pgoutbox status -c orders.yaml --verbose");
     assert_has_line_with(&status, &["27 events are parked"]);
     assert_has_line_with(&status, &["26 events", &large_event_id]);
-    assert_eq!(status.matches("exceeds").count(), 1, "{status}");
+    assert_eq!(status.matches("exceeds the size limit").count(), 1, "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

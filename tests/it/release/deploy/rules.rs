@@ -164,6 +164,7 @@ fn expected_condition(rule: &AlertRule) -> String {
         AlertMetric::InactiveShards => "(pgoutbox_inactive_shards) > 0".to_owned(),
         AlertMetric::UnaccountedRows => "pgoutbox_unaccounted_rows > 0".to_owned(),
         AlertMetric::IncompleteKeys => "pgoutbox_incomplete_keys > 0".to_owned(),
+        AlertMetric::DeadEvents => "pgoutbox_dead_events > 0".to_owned(),
         AlertMetric::UnreadBuckets => "pgoutbox_unread_buckets > 0".to_owned(),
         AlertMetric::ScheduleErrors => "pgoutbox_schedule_errors > 0".to_owned(),
         // Any other rule with "above 0" or "below 1" watches a gauge that is either 0 or 1. Its Prometheus expression tests that
