@@ -29,10 +29,15 @@ async fn a_frozen_replication_connection_is_reported_within_15_seconds() {
     let walsender = wait_until("the walsender", async || database.walsender().await).await;
     let frozen = FrozenProcess::new(walsender.pid.to_string());
     let frozen_at = Instant::now();
-    database.insert("order", "a", 1).await;
 
+    // A stall is reported only if the WAL grows between two samples, so the traffic must continue.
     let cause = "relay receives nothing from the database";
-    browser.wait_for("#now", &["No events are arriving", cause]).await;
+    wait_until("the web UI to show the stall", async || {
+        database.insert("order", "a", 1).await;
+        let summary = browser.text("#now").await?;
+        (summary.contains("No events are arriving") && summary.contains(cause)).then_some(())
+    })
+    .await;
     assert!(frozen_at.elapsed() < Duration::from_secs(15), "{:?}", frozen_at.elapsed());
     assert_each_view_has_once(&mut browser, &settings, "stalled", &[cause]).await;
 
@@ -101,10 +106,14 @@ async fn each_of_two_causes_is_stated_once_and_a_key_cannot_reverse_text() {
     database.insert("no topic", "c", 2).await;
     let status = relay.wait_status("two parked events", |it| it["parked"]["events"] == 2).await;
 
-    let obstacles = status["parked"]["obstacles"].as_array().unwrap();
-    // The web UI shows no backticks, so only the longest text between them is compared.
-    let errors = obstacles.iter().map(|it| it["reason"].as_str().unwrap().split('`'));
-    let errors = Vec::from_iter(errors.map(|parts| parts.max_by_key(|it| it.len()).unwrap()));
+    // The web UI shows no backticks and capitalizes its headline, so only the longest text between
+    // backticks is compared, without its first letter.
+    let mut errors: Vec<&str> = Vec::new();
+    for obstacle in status["parked"]["obstacles"].as_array().unwrap() {
+        let reason = obstacle["reason"].as_str().unwrap();
+        let longest_part = reason.split('`').max_by_key(|part| part.len()).unwrap();
+        errors.push(&longest_part[1..]);
+    }
     let mut browser = open_web_ui(&settings).await;
     browser.wait_for("#parked", &["the problem at the top", r"a\u{202e}b"]).await;
     assert_each_view_has_once(&mut browser, &settings, "causes", &errors).await;
