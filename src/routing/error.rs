@@ -203,8 +203,8 @@ fn schema_failure(
             );
             // A rejection is provisional if the schema comes from a registry, where a new version can appear.
             let fix = match rejection.provisional {
-                Some(_) => "register a version that accepts the event, or skip it",
-                None => "correct the schema and reload the relay, or skip the event",
+                Some(_) => "register a version that accepts the event",
+                None => "correct the schema and reload the relay",
             };
             ("schema_violation", Failure::new(FailureClass::Poison, message).fix(fix))
         }

@@ -118,7 +118,7 @@ impl NatsConnection {
             return Reply::Failed(
                 Failure::new(FailureClass::Poison, message)
                     .code("max_payload")
-                    .fix("raise the server's `max_payload`, or skip the event"),
+                    .fix("raise the server's `max_payload`"),
             );
         }
 

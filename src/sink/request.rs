@@ -166,7 +166,7 @@ pub(super) fn invalid_header(name: &str) -> Failure {
         format!("header `{name}` is reserved or has invalid characters"),
     )
     .code("invalid_header")
-    .fix("change the route's `headers` or `headers_from`, or skip the event")
+    .fix("change the route's `headers` or `headers_from`")
 }
 
 /// The relay's handle to a running sink. It queues events in the inbox, from which the driver task sends them.

@@ -12,7 +12,7 @@ use crate::postgres::replication::quote::literal;
 use crate::postgres::store::StoredState;
 use crate::postgres::store::state::Source;
 use crate::primitives::failure::Failure;
-use crate::relay::report::state::Origin;
+use crate::relay::report::state::ReportedOrigin;
 use crate::report::finding::Remedy;
 
 /// An SQL expression for the timeout in seconds. It is NULL if the timeout is disabled, or the server has no such setting.
@@ -41,7 +41,7 @@ pub(super) async fn keep_slot(
 
     let fix = disable_idle_timeout().render(report.managed.as_ref());
     let seconds_left = (timeout_seconds - slot.inactive_seconds).max(0.0);
-    report.add_warning(Origin::Other, failure.to_string(), fix);
+    report.add_warning(ReportedOrigin::Other, failure.to_string(), fix);
     if report.seconds_to_exhaustion.is_none_or(|by_wal_size| seconds_left < by_wal_size) {
         report.seconds_to_exhaustion = Some(seconds_left);
         report.idle_timeout_cause = Some(failure.to_string());

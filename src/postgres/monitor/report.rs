@@ -21,7 +21,7 @@ use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::report::state::{Origin, ReportedFailure};
+use crate::relay::report::state::{ReportedFailure, ReportedOrigin};
 use crate::report::finding::Remedy;
 use crate::report::lag::LagReport;
 
@@ -146,9 +146,9 @@ impl SlotReport {
     /// Adds a warning for each condition that currently endangers the slot or the server.
     pub(super) fn warn_of_dangers(&mut self) {
         for (origin, danger) in [
-            (Origin::SynchronousStandby, self.synchronous_standby_danger()),
-            (Origin::WalStatus, self.wal_status_danger()),
-            (Origin::Other, self.unlimited_wal_danger()),
+            (ReportedOrigin::SynchronousStandby, self.synchronous_standby_danger()),
+            (ReportedOrigin::WalStatus, self.wal_status_danger()),
+            (ReportedOrigin::Other, self.unlimited_wal_danger()),
         ] {
             let Some(danger) = danger else { continue };
             let fix = danger.remedy.render(self.managed.as_ref());
@@ -156,7 +156,7 @@ impl SlotReport {
         }
     }
 
-    pub fn add_warning(&mut self, origin: Origin, error: String, fix: String) {
+    pub fn add_warning(&mut self, origin: ReportedOrigin, error: String, fix: String) {
         self.warnings.push(format!("{error}; fix: {fix}"));
         self.dangers.push(ReportedFailure { origin, error, fix: Some(fix) });
     }

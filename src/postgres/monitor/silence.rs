@@ -1,8 +1,9 @@
 //! Detects that a streaming relay receives nothing although the server keeps writing WAL.
 //!
 //! A walsender reports its position whenever it has caught up, even if the WAL has no events. A lag
-//! in one sample proves nothing, because the WAL can end within a record for many seconds. The WAL
-//! must therefore also have grown since then, while the relay made no progress.
+//! in one sample proves nothing, because the last WAL record can stay half written for many
+//! seconds, and cannot be sent meanwhile. The WAL must therefore also have grown since the first
+//! such sample, while the relay made no progress.
 
 use super::report::SlotReport;
 use crate::primitives::lsn::Lsn;
@@ -21,18 +22,18 @@ pub struct Silence {
     pub since: Timestamp,
     /// Whether either of the last two samples has found the walsender at work.
     pub is_decoding: bool,
-    progress: Progress,
+    progress: RelayProgress,
     /// The end of the WAL in the first sample.
     wal_position: Lsn,
     /// From when on the silence is a stall. It is `None` until the WAL has grown.
     stall_at: Option<Timestamp>,
-    is_walsender_busy: bool,
+    was_busy_in_last_sample: bool,
 }
 
 /// The figures that change when a relay receives anything. `received` stands still within a large
 /// transaction, whose events raise `delivered`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Progress {
+struct RelayProgress {
     received: Lsn,
     delivered: u64,
 }
@@ -45,7 +46,7 @@ impl Silence {
         relay: &RelayStatus,
         now: Timestamp,
     ) -> Option<Self> {
-        let progress = Progress::of(relay)?;
+        let progress = RelayProgress::of(relay)?;
         // A backfill reads the tables instead of the slot.
         let reads_slot = sample.slot.is_some() && sample.backfill.is_none();
         if !reads_slot || sample.wal_position <= progress.received {
@@ -58,25 +59,25 @@ impl Silence {
             progress,
             wal_position: sample.wal_position,
             stall_at: None,
-            is_walsender_busy: false,
+            was_busy_in_last_sample: false,
         });
         if silence.stall_at.is_none() && sample.wal_position > silence.wal_position {
             let earliest = silence.since.plus_micros(MIN_STALL_MICROS);
             silence.stall_at = Some(earliest.max(now.plus_micros(TRANSIT_MICROS)));
         }
         let is_busy = sample.walsender.as_ref().is_some_and(|walsender| walsender.is_busy);
-        silence.is_decoding = is_busy || silence.is_walsender_busy;
-        silence.is_walsender_busy = is_busy;
+        silence.is_decoding = is_busy || silence.was_busy_in_last_sample;
+        silence.was_busy_in_last_sample = is_busy;
         Some(silence)
     }
 
     /// Whether the silence has lasted too long, and `relay` has still made no progress at `now`.
     pub fn is_stall(&self, relay: &RelayStatus, now: Timestamp) -> bool {
-        self.stall_at.is_some_and(|at| at <= now) && Progress::of(relay) == Some(self.progress)
+        self.stall_at.is_some_and(|at| at <= now) && RelayProgress::of(relay) == Some(self.progress)
     }
 }
 
-impl Progress {
+impl RelayProgress {
     /// Returns `None` unless the relay is ready for more events. One that has unsettled events may
     /// have stopped reading on purpose.
     fn of(relay: &RelayStatus) -> Option<Self> {

@@ -93,21 +93,8 @@ impl State {
         })
     }
 
-    /// Returns why the table is pinned, and the fix. The fix is `None` if the relay repairs the gap automatically.
-    pub fn explain_pin(
-        &self,
-        source: &PostgresConfig,
-        catalog: &Catalog,
-        table: &Table,
-        pin: &Pin,
-        role: &str,
-    ) -> (String, Option<String>) {
-        let TableGap { reason, fix, .. } = self.describe_gap(source, catalog, table, pin, role);
-        (reason, fix)
-    }
-
     /// Describes the gap of a pinned table, without counting its rows.
-    fn describe_gap(
+    pub fn describe_gap(
         &self,
         source: &PostgresConfig,
         catalog: &Catalog,

@@ -54,7 +54,8 @@ impl StatusView<'_> {
             return (State::halted_by(&halts), halts);
         }
 
-        // A blocked state has no field for a fix, so that of a stall becomes part of its reason.
+        // `Blocked` has no field for a fix, so the stall's fix is appended to its reason. The
+        // returned causes keep the two apart.
         let stall = self.health.stall.as_ref().map(ReportedFailure::of);
         let mut stall_with_fix = stall.clone();
         if let Some(ReportedFailure { error, fix: Some(fix), .. }) = &mut stall_with_fix {
@@ -71,7 +72,7 @@ impl StatusView<'_> {
         (State::blocked_by(&with_blocks(stall_with_fix)), causes)
     }
 
-    /// Collects what halts the source, and what parking, the sinks and the window stop.
+    /// Collects every condition that halts or blocks delivery.
     fn stops(&self) -> Stops {
         // A setback is a failure that ended an earlier session at some position in the stream. It may recur there, so the
         // relay counts as halted until a session has read past that position.

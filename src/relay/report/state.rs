@@ -26,7 +26,7 @@ use crate::relay::parked::{grouping_code, outlasts_outage};
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
 
 pub use budget::{BudgetState, BudgetStatus};
-pub use failure::{Origin, ReportedFailure, StatedFailures, Statement, join_fixes};
+pub use failure::{ReportedFailure, ReportedOrigin, StatedFailures, Statement, join_fixes};
 pub use parked::{ObstacleStatus, ParkedStatus, show_or_skip_fix};
 
 /// The state of one relay.

@@ -18,7 +18,7 @@ use crate::config::Severity;
 use crate::postgres::monitor::SlotReport;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
-    ObstacleStatus, Origin, RelayStatus, ReportedFailure, StatedFailures,
+    ObstacleStatus, RelayStatus, ReportedFailure, ReportedOrigin, StatedFailures,
 };
 use crate::routing::Destination;
 
@@ -33,11 +33,11 @@ pub(super) const MAX_LISTED_OBSTACLES: usize = 5;
 pub struct Attention {
     pub section: Section,
     /// The origin of the entry's first failure.
-    pub origin: Origin,
+    pub origin: ReportedOrigin,
     pub severity: Severity,
     pub cause: String,
     pub fix: Option<String>,
-    /// This and the next five fields are those of the entry's [`Problem`], if it has one.
+    /// The fields from `kind` to `runbook` are those of the entry's [`Problem`], if it has one.
     pub kind: Option<ProblemKind>,
     pub effect: Option<String>,
     pub since: Option<Timestamp>,
@@ -153,9 +153,9 @@ impl Attention {
 struct AttentionList(Vec<Attention>);
 
 impl AttentionList {
-    /// Appends `entry`, unless an earlier one states its failures. It then returns that one, to
-    /// which the caller can add a consequence.
-    fn add(&mut self, entry: Attention) -> Option<&mut Attention> {
+    /// Appends `entry` and returns `None`, unless an earlier entry states its failures. It then
+    /// merges the two and returns the earlier one, to which the caller can add a consequence.
+    fn add_or_merge(&mut self, entry: Attention) -> Option<&mut Attention> {
         let Some(index) = self.0.iter().position(|it| it.failures.covers(&entry.failures)) else {
             self.0.push(entry);
             return None;
@@ -166,12 +166,12 @@ impl AttentionList {
     }
 
     fn add_problems(&mut self, problems: &[Problem]) {
-        // The problem of the relay's state comes first, because only it can have several failures.
+        // The problem of the relay's state comes first, because it can cover several others.
         let mut problems = problems.to_vec();
         problems.sort_by_key(|problem| !problem.kind.describes_state());
         for problem in problems {
             let consequence = problem.cause_without_error().unwrap_or(&problem.effect).to_owned();
-            if let Some(earlier) = self.add(Attention::of_problem(problem)) {
+            if let Some(earlier) = self.add_or_merge(Attention::of_problem(problem)) {
                 earlier.add_consequence(Section::Problems, consequence);
             }
         }
@@ -181,26 +181,27 @@ impl AttentionList {
         for obstacle in relay.failing_obstacles().take(MAX_LISTED_OBSTACLES) {
             let mut entry =
                 Attention::warning(Section::Parked, obstacle.describe(now), obstacle.failure());
-            // Stored events that cannot be read all have the fix of that failure.
+            // While the parking table is unreadable, that problem gives the fix.
             let is_unreadable = obstacle.parked > 0 && relay.parked.retry_failure.is_some();
             entry.fix = (!is_unreadable).then(|| obstacle.remediation());
-            if let Some(earlier) = self.add(entry) {
+            if let Some(earlier) = self.add_or_merge(entry) {
                 earlier.add_consequence(Section::Parked, obstacle.describe_events(now));
             }
         }
     }
 
-    /// Adds the blocked destinations for which no held or parked events wait.
+    /// Adds the blocked destinations whose failure no obstacle has, unless their sink is stopped.
     fn add_blocked_destinations(&mut self, relay: &RelayStatus) {
-        let of_obstacles =
+        let obstacle_failures =
             StatedFailures::of(relay.failing_obstacles().map(ObstacleStatus::failure));
         for sink in &relay.sinks {
             let is_stopped = sink.outage().is_some() || relay.is_paused(&sink.name);
             for blocked in &sink.blocked {
-                // The outage of a whole sink is a problem.
+                // `add_problems` has listed the outage of a whole sink.
                 let Some(destination) = &blocked.destination else { continue };
                 let failure = blocked.failure(&sink.name);
-                if (is_stopped && !blocked.outlasts_outage) || of_obstacles.contains(&failure) {
+                if (is_stopped && !blocked.outlasts_outage) || obstacle_failures.contains(&failure)
+                {
                     continue;
                 }
 
@@ -208,7 +209,7 @@ impl AttentionList {
                 let subject = format!("`{label}` of sink `{}` is blocked", sink.name);
                 let cause = format!("{subject}: {}", blocked.reason);
                 if let Some(earlier) =
-                    self.add(Attention::warning(Section::Problems, cause, failure))
+                    self.add_or_merge(Attention::warning(Section::Problems, cause, failure))
                 {
                     earlier.add_consequence(Section::Problems, subject);
                 }
@@ -223,7 +224,11 @@ impl AttentionList {
         ] {
             let Some(error) = error else { continue };
             let failure = ReportedFailure::new(error, /* fix */ None);
-            self.add(Attention::warning(Section::Parked, format!("{subject}: {error}"), failure));
+            self.add_or_merge(Attention::warning(
+                Section::Parked,
+                format!("{subject}: {error}"),
+                failure,
+            ));
         }
     }
 
@@ -236,7 +241,7 @@ impl AttentionList {
         };
         if relay.outage_of(&oldest.sink).is_none() && !relay.is_paused(&oldest.sink) {
             let cause = format!("event `{event}` cannot be delivered: {}", failure.error);
-            self.add(Attention::warning(Section::Parked, cause, failure));
+            self.add_or_merge(Attention::warning(Section::Parked, cause, failure));
         }
     }
 
@@ -252,7 +257,7 @@ impl AttentionList {
                 failures: StatedFailures::of(gap.failure.clone()),
                 ..Attention::warning(Section::Gaps, describe_gap(gap), failure)
             };
-            if let Some(earlier) = self.add(entry) {
+            if let Some(earlier) = self.add_or_merge(entry) {
                 earlier.add_consequence(Section::Problems, describe_size(gap));
             }
         }
@@ -265,8 +270,11 @@ impl AttentionList {
             None => "the database's figures are unknown".to_owned(),
         };
         let cause = format!("{outdated}, because the last check failed: {error}");
-        let failure = ReportedFailure::new(error, /* fix */ None).with_origin(Origin::Database);
-        if let Some(earlier) = self.add(Attention::warning(Section::Problems, cause, failure)) {
+        let failure =
+            ReportedFailure::new(error, /* fix */ None).with_origin(ReportedOrigin::Database);
+        if let Some(earlier) =
+            self.add_or_merge(Attention::warning(Section::Problems, cause, failure))
+        {
             earlier.add_consequence(Section::Problems, outdated);
         }
     }
@@ -279,7 +287,7 @@ impl AttentionList {
             monitor.dangers.clone()
         };
         for danger in dangers {
-            self.add(Attention::warning(Section::Warnings, danger.error.clone(), danger));
+            self.add_or_merge(Attention::warning(Section::Warnings, danger.error.clone(), danger));
         }
     }
 }

@@ -65,7 +65,7 @@ impl Explanation {
 impl Readings {
     /// Describes an alert on `metric`, beginning with its most likely cause. It states each error once.
     pub fn explain(&self, metric: M) -> Explanation {
-        self.join(metric, self.causes_of(metric), self.symptom_of(metric))
+        self.combine(metric, self.causes_of(metric), self.symptom_of(metric))
     }
 
     /// Describes an alert on `metric` for the list of problems. It leaves out the failures that
@@ -73,10 +73,12 @@ impl Readings {
     pub fn explain_beside_problems(&self, metric: M) -> Explanation {
         let Some(mut symptom) = self.symptom_of(metric) else { return self.explain(metric) };
         symptom.statements.clear();
+        // Only a latent cause has the kind `Alert`, and no entry. Stop at the first other cause,
+        // so that a less likely one cannot take its place as the headline.
         let causes = self.causes_of(metric).into_iter().take_while(|cause| {
             cause.kind == ProblemKind::Alert && cause.failures.as_slice().is_empty()
         });
-        self.join(metric, causes.collect(), Some(symptom))
+        self.combine(metric, causes.collect(), Some(symptom))
     }
 
     fn causes_of(&self, metric: M) -> Vec<Problem> {
@@ -94,7 +96,12 @@ impl Readings {
     }
 
     /// Combines `causes`, of which the first is the most likely, with the symptom.
-    fn join(&self, metric: M, causes: Vec<Problem>, symptom: Option<Explanation>) -> Explanation {
+    fn combine(
+        &self,
+        metric: M,
+        causes: Vec<Problem>,
+        symptom: Option<Explanation>,
+    ) -> Explanation {
         let mut causes = causes.into_iter();
         let mut text = match (causes.next(), symptom) {
             (Some(cause), symptom) => lead_with_cause(metric, cause, symptom),

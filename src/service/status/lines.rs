@@ -1,8 +1,8 @@
 //! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without any I/O.
 //!
 //! Each line has a label, a text and a *tone*, which is the severity that determines its color.
-//! [What needs attention](Attention) is printed near the top. Only those entries state errors and
-//! fixes, so later lines do not repeat them.
+//! [What needs attention](Attention) is printed near the top. Later lines do not repeat the
+//! errors and fixes that those entries state.
 //!
 //! The submodules build the lines about parked events and about the slot, and the short view for terminals. An empty label
 //! continues the line above.

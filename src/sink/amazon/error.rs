@@ -135,7 +135,7 @@ impl Operation<'_> {
                 FailureClass::Poison,
                 format!("{subject} rejects the event's characters"),
             )
-            .fix("set the sink's `body: base64`, or skip the event"),
+            .fix("set the sink's `body: base64`"),
             ErrorCause::TooLong if self.sends_messages() => {
                 too_large(format!("the event is too large for {subject}"))
             }
@@ -171,7 +171,7 @@ impl Operation<'_> {
 /// Builds the failure for an event that exceeds its destination's size limit.
 pub(super) fn too_large(message: String) -> Failure {
     Failure::new(FailureClass::Poison, message)
-        .fix("raise the `MaximumMessageSize` of the queue or topic, or skip the event")
+        .fix("raise the `MaximumMessageSize` of the queue or topic")
 }
 
 pub(super) fn is_access_denied(failure: &Failure) -> bool {

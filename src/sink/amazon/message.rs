@@ -83,13 +83,13 @@ fn body(value: &[u8], encoding: BodyEncoding) -> Result<Cow<'_, str>, Failure> {
     if value.is_empty() {
         return Err(poison("the payload is NULL or empty, but SQS and SNS require a message body")
             .code("empty_body")
-            .fix("wrap the payload with the route's `value: {payload: '${payload}'}`, or skip the event"));
+            .fix("wrap the payload with the route's `value: {payload: '${payload}'}`"));
     }
     match encoding {
         BodyEncoding::Text => valid_text(value).map(Cow::Borrowed).ok_or_else(|| {
             poison("the payload is not UTF-8, or has a character that SQS and SNS forbid")
                 .code("invalid_body")
-                .fix("set the sink's `body: base64` and decode every message in the consumers, or skip the event")
+                .fix("set the sink's `body: base64` and decode every message in the consumers")
         }),
         BodyEncoding::Base64 => {
             // This avoids copying a value that cannot fit.
@@ -108,7 +108,7 @@ fn check_size(bytes: usize, encoding: BodyEncoding) -> Result<(), Failure> {
         "the message has {bytes} {unit}, but SQS and SNS accept at most {MAX_MESSAGE_BYTES}"
     ))
     .code("message_too_large")
-    .fix("route the event to a sink that accepts larger messages, or skip the event"))
+    .fix("route the event to a sink that accepts larger messages"))
 }
 
 /// Returns the message group, within which a FIFO destination keeps order. It must never change between releases. A key that is

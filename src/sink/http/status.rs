@@ -21,10 +21,9 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
     let (class, fix) = match status.as_u16() {
         200..=299 => return Reply::Accepted,
         // The request is malformed or unprocessable, or its body, URI or headers are too large.
-        400 | 413 | 414 | 422 | 431 => (
-            FailureClass::Poison,
-            "change the receiver so that it accepts the event, or skip the event",
-        ),
+        400 | 413 | 414 | 422 | 431 => {
+            (FailureClass::Poison, "change the receiver so that it accepts the event")
+        }
         // These are Request Timeout, Conflict, Locked, Too Early, Too Many Requests and all server errors.
         408 | 409 | 423 | 425 | 429 | 500.. => {
             (FailureClass::Transient, "check the receiver's log; the relay keeps retrying")

@@ -60,8 +60,8 @@ pub(super) fn parse_reply(subject: &str, payload: &[u8]) -> Reply {
     match serde_json::from_slice(payload).unwrap_or_default() {
         PublishAck { error: Some(ApiError { err_code, description }), .. } => {
             let (class, fix) = match err_code {
-                MESSAGE_TOO_LARGE => (FailureClass::Poison, "raise the stream's `max_msg_size`, or skip the event"),
-                HEADERS_TOO_LARGE => (FailureClass::Poison, "send less than 64 KiB of headers, or skip the event"),
+                MESSAGE_TOO_LARGE => (FailureClass::Poison, "raise the stream's `max_msg_size`"),
+                HEADERS_TOO_LARGE => (FailureClass::Poison, "send less than 64 KiB of headers"),
                 // The stream, account or server is full. That is no fault of the event, so it is retried until there is room.
                 ACCOUNT_RESOURCES_EXCEEDED | INSUFFICIENT_RESOURCES | STREAM_STORE_FAILED => (
                     FailureClass::Transient,

@@ -31,6 +31,7 @@ use crate::config::{PostgresConfig, SourceMode};
 use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::missing_table_failure;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::state::{BackfillTarget, SessionAction, Source, State, TablePlan};
 use crate::postgres::table::{Catalog, Digests, Progress, Table};
 use crate::primitives::failure::Failure;
@@ -240,8 +241,8 @@ impl PinnedTables {
                 && pin.error.is_none()
                 && has_gap(outcome)
             {
-                let (reason, fix) =
-                    state.explain_pin(&config.source, catalog, table, pin, &config.role);
+                let TableGap { reason, fix, .. } =
+                    state.describe_gap(&config.source, catalog, table, pin, &config.role);
 
                 warn!(table = %table.name, reason, fix, "rows may not have been delivered, and cannot be backfilled automatically");
                 reported.push(table.oid);
@@ -370,12 +371,14 @@ fn backfill_obstacle(
     table: &Table,
 ) -> Option<Failure> {
     let pin = state.pin_of(table.oid)?;
-    let (reason, fix) = state.explain_pin(&config.source, catalog, table, pin, &config.role);
-    Some(
-        Failure::fixable(format!(
-            "all tables wait, because table `{}` cannot be backfilled yet: {reason}",
-            table.name
-        ))
-        .fix(fix?),
-    )
+    let gap = state.describe_gap(&config.source, catalog, table, pin, &config.role);
+    let message = format!(
+        "all tables wait, because table `{}` cannot be backfilled yet: {}",
+        table.name, gap.reason
+    );
+    let failure = Failure::fixable(message).fix(gap.fix?);
+    Some(match gap.failure.as_ref().and_then(|cause| cause.origin.held_column()) {
+        Some(column) => failure.with_held_column(column),
+        None => failure,
+    })
 }

@@ -261,6 +261,7 @@ impl Queues {
         halting.truncate(MAX_NAMED_EVENTS);
 
         let mut statements = Vec::new();
+        let mut stated_fixes = Vec::new();
         let mut has_suggested_skip = false;
         for HaltingEvent { id, sink, destination, failure, .. } in halting {
             // `label` shortens the name for display. The name is empty if the destination is unknown.
@@ -268,7 +269,13 @@ impl Queues {
                 "" => String::new(),
                 name => format!(" to `{name}`"),
             };
-            let mut fixes = Vec::from_iter(fix_for(failure));
+            let mut fixes = Vec::new();
+            if let Some(fix) = fix_for(failure)
+                && !stated_fixes.contains(&fix)
+            {
+                stated_fixes.push(fix.clone());
+                fixes.push(fix);
+            }
             if may_skip(failure) && !has_suggested_skip {
                 fixes.push(show_or_skip_fix(id));
                 has_suggested_skip = true;

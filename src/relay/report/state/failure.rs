@@ -2,7 +2,7 @@
 //!
 //! One failure shows in many parts of the status. A missing topic, for example, blocks its
 //! destination, parks events, holds back the confirmed position and may block the relay. Each part
-//! has a [`ReportedFailure`] with the same [`Origin`].
+//! has a [`ReportedFailure`] with the same [`ReportedOrigin`].
 
 use serde::{Deserialize, Serialize};
 
@@ -12,14 +12,14 @@ use crate::relay::parked::grouping_code;
 /// What has failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Origin {
+pub enum ReportedOrigin {
     /// The connection to the database.
     Database,
     /// A sink as a whole.
     Sink { sink: String },
     /// A destination, which can fail for several reasons at once. Each has its own error code.
     Destination { sink: String, destination: String, code: String },
-    /// A [held column](Failure::with_held_column).
+    /// A [column hold](Failure::with_held_column), identified as `table.column`.
     Column { column: String },
     /// The slot, which has lost WAL or is about to.
     WalStatus,
@@ -31,7 +31,7 @@ pub enum Origin {
     Other,
 }
 
-impl Origin {
+impl ReportedOrigin {
     pub fn held_column(&self) -> Option<&str> {
         match self {
             Self::Column { column } => Some(column),
@@ -43,18 +43,18 @@ impl Origin {
 /// A failure as one part of the status has seen it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportedFailure {
-    pub origin: Origin,
+    pub origin: ReportedOrigin,
     pub error: String,
     pub fix: Option<String>,
 }
 
 impl ReportedFailure {
-    /// Creates a failure of the origin [`Origin::Other`].
+    /// Creates a failure of the origin [`ReportedOrigin::Other`].
     pub fn new(error: impl Into<String>, fix: Option<String>) -> Self {
-        Self { origin: Origin::Other, error: error.into(), fix }
+        Self { origin: ReportedOrigin::Other, error: error.into(), fix }
     }
 
-    /// Converts `failure`. Its origin is [`Origin::Other`], unless it follows from a column hold.
+    /// Converts `failure`. Its origin is [`ReportedOrigin::Other`], unless it follows from a column hold.
     pub fn of(failure: &Failure) -> Self {
         let reported = Self::new(failure.to_string(), failure.known_fix().map(str::to_owned));
         reported.with_held_column(failure.held_column())
@@ -62,13 +62,14 @@ impl ReportedFailure {
 
     /// Converts the failure of a delivery. A `destination` of `None` stands for the whole sink.
     pub fn of_delivery(sink: &str, destination: Option<&str>, failure: &Failure) -> Self {
+        // A column hold outranks the destination as the origin.
         Self::of(failure)
             .with_destination(sink, destination, &grouping_code(failure))
             .with_held_column(failure.held_column())
     }
 
     #[must_use]
-    pub fn with_origin(self, origin: Origin) -> Self {
+    pub fn with_origin(self, origin: ReportedOrigin) -> Self {
         Self { origin, ..self }
     }
 
@@ -76,10 +77,12 @@ impl ReportedFailure {
     pub(super) fn with_destination(self, sink: &str, name: Option<&str>, code: &str) -> Self {
         let sink = sink.to_owned();
         self.with_origin(match name {
-            Some(name) => {
-                Origin::Destination { sink, destination: name.to_owned(), code: code.to_owned() }
-            }
-            None => Origin::Sink { sink },
+            Some(name) => ReportedOrigin::Destination {
+                sink,
+                destination: name.to_owned(),
+                code: code.to_owned(),
+            },
+            None => ReportedOrigin::Sink { sink },
         })
     }
 
@@ -87,15 +90,16 @@ impl ReportedFailure {
     #[must_use]
     pub fn with_held_column(self, column: Option<&str>) -> Self {
         match column {
-            Some(column) => self.with_origin(Origin::Column { column: column.to_owned() }),
+            Some(column) => self.with_origin(ReportedOrigin::Column { column: column.to_owned() }),
             None => self,
         }
     }
 
     /// Whether stating one of the two makes the other redundant. That is so if they have one
-    /// origin, or if they are copies, as when a missing exchange fails all its routing keys.
+    /// origin, or if their errors are equal and their fixes do not conflict, as when a missing
+    /// exchange fails all its routing keys.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        let has_same_origin = self.origin != Origin::Other && self.origin == other.origin;
+        let has_same_origin = self.origin != ReportedOrigin::Other && self.origin == other.origin;
         let has_other_fix = self.fix.is_some() && other.fix.is_some() && self.fix != other.fix;
         has_same_origin || (self.error == other.error && !has_other_fix)
     }

@@ -36,7 +36,7 @@ fn an_outage_that_halts_the_relay_is_one_entry() {
 fn the_fix_of_a_held_column_appears_once() {
     let mut status = streaming();
     let fix = "add `former_columns`";
-    let origin = Origin::Column { column: "outbox.key".to_owned() };
+    let origin = ReportedOrigin::Column { column: "outbox.key".to_owned() };
     let failure = ReportedFailure::new("the key was replaced", Some(fix.to_owned()));
     let causes = vec![Statement::new("", failure.with_origin(origin.clone()))];
     status.relay.set_state(State::halted_by(&causes), causes);
@@ -91,7 +91,7 @@ fn random_status(random: &mut StdRng) -> (StatusSnapshot, Vec<String>) {
         failures.push(add_outage(&mut status, &error, &fix));
     }
     if random.random_bool(0.3) {
-        status.monitor.add_warning(Origin::Other, new_text(random), new_text(random));
+        status.monitor.add_warning(ReportedOrigin::Other, new_text(random), new_text(random));
     }
 
     if let Some(failure) = failures.first().cloned() {

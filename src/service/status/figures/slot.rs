@@ -25,7 +25,7 @@ use crate::postgres::monitor::{SlotReport, SlotStatistics, disable_idle_timeout}
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
-use crate::relay::report::state::{BudgetState, Origin, ReportedFailure, Statement};
+use crate::relay::report::state::{BudgetState, ReportedFailure, ReportedOrigin, Statement};
 use crate::report::finding::Remedy;
 use crate::service::status::{Explanation, ProblemKind as Kind, Readings, confirmed_lag};
 
@@ -187,7 +187,7 @@ pub(super) const SLOT_WAL_STATUS: MetricDefinition = MetricDefinition {
         };
         let failure = ReportedFailure::new(danger.to_string(), /* fix */ None);
         let explanation = explain_retained_wal(readings, headline, Some(danger.remedy));
-        Some(explanation.stating(failure.with_origin(Origin::WalStatus)))
+        Some(explanation.stating(failure.with_origin(ReportedOrigin::WalStatus)))
     },
     relation: Relation::SLOT_LOSS,
 };
@@ -225,7 +225,7 @@ pub(super) const WALSENDER_SYNCHRONOUS: MetricDefinition = MetricDefinition {
         let fix = danger.remedy.render(readings.monitor.managed.as_ref());
         let failure = ReportedFailure::new(danger.to_string(), Some(fix.clone()));
         let explanation = Explanation::new(danger.to_string()).with_fix(fix);
-        Some(explanation.stating(failure.with_origin(Origin::SynchronousStandby)))
+        Some(explanation.stating(failure.with_origin(ReportedOrigin::SynchronousStandby)))
     },
     relation: Relation::new(&[], "no events are delivered until the setting changes"),
 };
@@ -282,7 +282,7 @@ pub(super) const MONITOR_UP: MetricDefinition = MetricDefinition {
         let source = readings.relay.lock_name();
         let failure = readings.monitor.lag.failure.as_ref().map(|error| {
             let failure = ReportedFailure::new(error, /* fix */ None);
-            Statement::new("", failure.with_origin(Origin::Database))
+            Statement::new("", failure.with_origin(ReportedOrigin::Database))
         });
         let headline = format!("{source} cannot be monitored");
         Some(Explanation::new(headline).with_statements(failure).with_fix(format!("`{CHECK}`")))

@@ -8,7 +8,7 @@ use super::{
     slot,
 };
 use crate::primitives::unit::{counted, show_seconds};
-use crate::relay::report::state::{Origin, RelayStatus, State};
+use crate::relay::report::state::{RelayStatus, ReportedOrigin, State};
 use crate::service::status::{Attention, ProblemKind, Section, StatusLine, StatusSnapshot, Tone};
 
 /// Returns the short view of one relay. Rates need `previous`, an earlier status.
@@ -28,7 +28,7 @@ pub fn short_status_lines(
     }
     lines.push(slot::backlog_line(status));
     for sink in &relay.sinks {
-        // The further lines list the blocked destinations, which need attention.
+        // Take only the sink's own line. Its blocked destinations are listed above.
         lines.extend(sink_lines(relay, sink).into_iter().next());
     }
 
@@ -104,11 +104,15 @@ impl ShortView {
 
     /// Whether an earlier shard has reported the same as `entry`.
     fn is_listed(&self, entry: &Attention) -> bool {
-        // The shards share these, so the entries can differ only in their counts and events.
-        let is_shared = matches!(
-            entry.origin,
-            Origin::Sink { .. } | Origin::Destination { .. } | Origin::Column { .. }
-        );
+        // All shards use the same sinks, destinations and columns, so such entries differ only in
+        // their counts. A halt is different, because its fix names the shard's own event.
+        let is_shared = entry.kind != Some(ProblemKind::Halted)
+            && matches!(
+                entry.origin,
+                ReportedOrigin::Sink { .. }
+                    | ReportedOrigin::Destination { .. }
+                    | ReportedOrigin::Column { .. }
+            );
         self.listed.iter().any(|listed| {
             let is_copy = listed.cause == entry.cause && listed.fix == entry.fix;
             let has_same_origin = is_shared && listed.origin == entry.origin;
@@ -121,7 +125,7 @@ impl ShortView {
     /// Adds any forecast, and the full view's warnings about the source, unless a warning of the monitor has explained them.
     fn add_source_warnings(&mut self, status: &StatusSnapshot) {
         let monitor = &status.monitor;
-        let has_explanations = !monitor.warnings.is_empty();
+        let has_monitor_warnings = !monitor.warnings.is_empty();
         let has_forecast = monitor.seconds_to_exhaustion.is_some()
             || monitor.seconds_to_full_disk.is_some()
             || monitor.seconds_to_full_parking.is_some();
@@ -132,8 +136,10 @@ impl ShortView {
                 // These are in the list of what needs attention.
                 Some("monitor") => false,
                 Some("time left") if has_forecast => is_warning || !status.problems.is_empty(),
-                Some("time left" | "walsender") if has_explanations => false,
-                Some("slot") if has_explanations && monitor.wal_status_danger().is_some() => false,
+                Some("time left" | "walsender") if has_monitor_warnings => false,
+                Some("slot") if has_monitor_warnings && monitor.wal_status_danger().is_some() => {
+                    false
+                }
                 _ => is_warning,
             };
             if is_shown && !self.lines.contains(&line) {

@@ -21,7 +21,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::pause::PausedSink;
 use crate::relay::report::state::{
-    ObstacleStatus, Origin, ParkedStatus, RelayStatus, ReportedFailure, SinkStatus, State,
+    ObstacleStatus, ParkedStatus, RelayStatus, ReportedFailure, ReportedOrigin, SinkStatus, State,
     StatedFailures, join_fixes,
 };
 use crate::report::lag::UnreadStatus;
@@ -87,7 +87,7 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     let sample_predates_state =
         monitor.lag.looked_at.is_none_or(|sampled_at| sampled_at < relay.state_since);
     let wal_status = ReportedFailure::new(danger.to_string(), /* fix */ None);
-    let mut failures = StatedFailures::of([wal_status.with_origin(Origin::WalStatus)]);
+    let mut failures = StatedFailures::of([wal_status.with_origin(ReportedOrigin::WalStatus)]);
     let (detail, fix) = match &relay.state {
         State::Halted { reason, fix: Some(fix) } => {
             failures.add_all(&StateReason::of(relay).failures);
@@ -128,7 +128,7 @@ fn state_problem(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             ));
             // The monitor fails for the same reason, although its message can differ.
             let database =
-                ReportedFailure::new(&text, /* fix */ None).with_origin(Origin::Database);
+                ReportedFailure::new(&text, /* fix */ None).with_origin(ReportedOrigin::Database);
             failures.add_all(&StatedFailures::of([database]));
             let problem =
                 Problem::new(Kind::SourceUnreachable, Critical, cause, EFFECT_DELIVERY_STOPPED);
@@ -334,7 +334,8 @@ fn dead_events(relay: &RelayStatus) -> Option<Problem> {
     let cause = format!(
         "{events} reached no dead-letter destination, and {are} dead in the table of parked events"
     );
-    let effect = "consumers do not get such an event, and later events of its key pass it";
+    let effect =
+        "consumers do not get such an event, and later events of its key are delivered without it";
     let fix = format!(
         "see why each was rejected with `{PARKED_LIST}`; remove that cause and run \
          `{PARKED_RETRY} --id ID`, or discard the event with `{PARKED_SKIP} --id ID --reason 'WHY'`"
@@ -398,10 +399,11 @@ fn parked_events(relay: &RelayStatus) -> Option<Problem> {
         }
         _ => EFFECT_KEYS_WAIT.to_owned(),
     };
+    let is_lower_bound = relay.window_full || relay.window_at_limit;
     Some(Problem {
         since: parked.obstacles.first()?.since,
         fix: main.remediation() + &list_hint.unwrap_or_default(),
-        ..Problem::new(Kind::Parked, Warning, parked.summary(relay.window_full)?, &effect)
+        ..Problem::new(Kind::Parked, Warning, parked.summary(is_lower_bound)?, &effect)
             .stating([main.failure()])
     })
 }

@@ -106,7 +106,7 @@ fn check_distinct_names(attributes: &[Attribute<'_>]) -> Result<(), Failure> {
         if attributes.iter().take(index).any(|earlier| earlier.name == *name) {
             return Err(poison(format!("header `{name}` occurs twice, which SQS and SNS forbid"))
                 .code("invalid_header")
-                .fix("change the route's `headers` or `headers_from`, or skip the event"));
+                .fix("change the route's `headers` or `headers_from`"));
         }
     }
     Ok(())
@@ -116,5 +116,5 @@ fn too_many_headers(count: usize) -> Failure {
     let limit = AmazonConfig::MAX_HEADERS;
     poison(format!("the event has {count} headers, but a message for SQS or SNS has room for {limit}"))
         .code("too_many_headers")
-        .fix("remove some of the route's `headers`, or replace its `headers_from` with one header for the whole column, or skip the event")
+        .fix("remove some of the route's `headers`, or replace its `headers_from` with one header for the whole column")
 }

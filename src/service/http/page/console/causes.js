@@ -1,5 +1,5 @@
-// Refers from the lower parts of the page to the place that states an error. The relay decides
-// which entry of `attention` an error belongs to. Whatever the operator opens has the full text.
+// Replaces repeated errors with a reference to the entry of `attention` that states them. The relay
+// decides which entry that is. Dialogs and expanded rows show the full error.
 
 import { clock, make, prose } from "../dom.js";
 import { PAUSED_CODE, isFailing } from "./summary.js";
