@@ -236,6 +236,9 @@ impl Backend for Postgres {
         } else {
             None
         };
+        let ended = &failed.source_state;
+        self.standby.abandoned_walsender =
+            ended.timeouts.has_timed_out().then_some(ended.server.walsender_pid);
         self.failed_session = Some(failed);
         (failure, setback)
     }

@@ -65,6 +65,9 @@ struct HolderObservation {
 /// Observes the slot's holder, to tell a healthy instance of this relay from a dead one or from another client.
 #[derive(Debug, Default)]
 pub struct Standby {
+    /// The PID of this relay's own walsender, if its last failed session ended because that did not
+    /// answer. Such a process can keep the slot, and must not be taken for an active instance.
+    pub abandoned_walsender: Option<i32>,
     last_observation: Option<HolderObservation>,
     /// How long the server keeps a silent holder connected. Zero means forever, and `None` that it has not been read yet.
     wal_sender_timeout: Option<Duration>,
@@ -142,6 +145,11 @@ impl Standby {
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
             format!(
                 "{held}, which is not a relay with this name: wait for it to disconnect, or {terminate}"
+            )
+        } else if self.abandoned_walsender == Some(holder.pid) {
+            format!(
+                "{held}, this relay's own previous connection, which stopped answering: look at the \
+                 network and at that server process, or {terminate}"
             )
         } else if unchanged_since.elapsed() > MAX_HOLDER_SILENCE && can_see_updates {
             let silent_since = last_update_at.format_time_of_day();

@@ -47,6 +47,26 @@ async fn a_frozen_replication_connection_is_reported_until_it_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_relay_is_not_a_standby_of_its_own_frozen_walsender() {
+    let server = PrivatePostgres::start(Server::Newest, &[]).await;
+    let database = Database::create_on(&server.cluster(), "own").await;
+    let settings =
+        init_stdout_relay(&database).await.with("source.postgres.wal_sender_timeout", "10s");
+    let mut relay = Relay::streaming(&settings).await;
+
+    let walsender = wait_until("the walsender", async || database.walsender().await).await;
+    let frozen = FrozenProcess::new(walsender.pid.to_string());
+    let waits_for_slot = |it: &Value| it["state"] == "standby" || it["state"] == "blocked";
+    let status = relay.wait_status("the relay to wait for its slot", waits_for_slot).await;
+    assert_eq!(status["state"], "blocked", "{status}");
+    assert!(status["problems"].to_string().contains("own previous connection"), "{status}");
+
+    drop(frozen);
+    database.insert("order", "a", 1).await;
+    relay.wait_printed(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn neither_an_idle_database_nor_an_open_transaction_is_a_stall() {
     let server = PrivatePostgres::start(Server::Newest, &[]).await;
     let database = Database::create_on(&server.cluster(), "quiet").await;

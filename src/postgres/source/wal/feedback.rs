@@ -47,6 +47,11 @@ impl TimeoutHistory {
         Self { position: position.max(self.position), count }
     }
 
+    /// Whether a session has timed out, and none has made progress since.
+    pub fn has_timed_out(self) -> bool {
+        self.count > 0
+    }
+
     /// Returns how often the timeout is doubled for a stream that has reached `position`.
     fn doublings_at(self, position: Lsn) -> u32 {
         if position > self.position { 0 } else { self.count.min(MAX_TIMEOUT_DOUBLINGS) }
