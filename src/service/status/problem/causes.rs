@@ -200,8 +200,8 @@ fn stall(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
         match latent::awaited_standby(monitor) {
             Some(standby) => Problem { detail: Some(standby.cause), fix: standby.fix, ..problem },
             None => problem.with_fix(
-                "check the network, firewall or proxy that carries the replication connection to \
-                 PostgreSQL; the relay reconnects automatically after `wal_sender_timeout`"
+                "check the network, firewall or proxy that carries the replication connection, and \
+                 whether the walsender process hangs; the relay reconnects automatically after `wal_sender_timeout`"
                     .to_owned(),
             ),
         }
@@ -292,7 +292,7 @@ pub(super) fn failing_receiver(receiver: &FailingReceiver) -> Problem {
     let cause = format!("alerts cannot be sent to the {}", receiver.name);
     let effect = "nobody is notified through this receiver; delivery of events is unaffected";
     let fix = format!(
-        "restore the receiver, or correct its settings under `alerts` and reload; to test it: `{ALERTS_TEST}`"
+        "restore the receiver, or correct its settings under `alerts` and reload; this ends with the relay's next retry, and `{ALERTS_TEST}` tests it at once"
     );
     Problem {
         subject: Some(receiver.name.clone()),
@@ -338,7 +338,7 @@ fn dead_events(relay: &RelayStatus) -> Option<Problem> {
         "consumers do not get such an event, and later events of its key are delivered without it";
     let fix = format!(
         "see why each was rejected with `{PARKED_LIST}`; remove that cause and run \
-         `{PARKED_RETRY} --id ID`, or discard the event with `{PARKED_SKIP} --id ID --reason 'WHY'`"
+         `{PARKED_RETRY} --id ID`, which tries its original destination first, or discard the event with `{PARKED_SKIP} --id ID --reason 'WHY'`"
     );
     Some(Problem::new(Kind::DeadEvents, Warning, cause, effect).with_fix(fix))
 }
