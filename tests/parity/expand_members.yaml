@@ -15,7 +15,7 @@ rows:
       (id(7), 'Order', 'k', 'OrderPlaced', ' {"a":1}'),
       (id(8), 'Order', 'k', 'OrderPlaced', '{"a":')
 differences:
-  - why: Objects in an array keep their own members, and their schema stays optional.
+  - why: Objects in an array keep their own members.
     reported: not padded
     ids: [3]
     ours:
