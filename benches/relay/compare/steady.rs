@@ -25,8 +25,9 @@ use crate::run::{drop_slot, unique_name};
 use crate::steady::{json_number, last_phase, write_to_topics};
 use crate::usage::{self, CpuMeter};
 
-const WARM_UP_SECONDS: u64 = 2;
-/// The shortest warm-up if a proxy delays the broker, because pgoutbox's producer pool must then grow to its size.
+const WARM_UP_SECONDS: u64 = 3;
+/// The shortest warm-up of an older build behind a proxy. Without merged requests, its producer
+/// pool must first grow to its size.
 const POOL_WARM_UP_SECONDS: u64 = 9;
 
 /// Each scenario has a name, a title, the events per second, the events per transaction, and a Kafka setup.
@@ -308,16 +309,16 @@ async fn run(
 
     // `job.brokers` is the contender's address for Kafka. It differs from the broker's real address if there is a proxy.
     let is_direct = job.brokers == job.topics.brokers();
-    let warm_up_seconds = if is_direct {
+    let warm_up_seconds = if is_direct || contender != Contender::OldBuild {
         WARM_UP_SECONDS
     } else {
         // Below 1,000 events/s, the producer pool gets proportionally more time to grow, up to three times as much.
         let low_rate_factor = (1000 / rate).clamp(1, 3);
-        // Every ten topics add a second. The relay must fetch each topic's metadata before it sends, and the events that accumulate
-        // meanwhile take longer to deliver to many partitions.
-        let topic_seconds = job.topic_names.len() as u64 / 10;
-        POOL_WARM_UP_SECONDS * low_rate_factor + topic_seconds
+        POOL_WARM_UP_SECONDS * low_rate_factor
     };
+    // Every ten topics add a second. The relay must fetch each topic's metadata before it sends, and the events that accumulate
+    // meanwhile take longer to deliver to many partitions.
+    let warm_up_seconds = warm_up_seconds + job.topic_names.len() as u64 / 10;
     let warm_up_events = generate_load(warm_up_seconds).await;
     fixture.wait_for_records(job, warm_up_events).await;
     // The consumer needs a moment for the last records of the warm-up.
