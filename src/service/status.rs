@@ -55,7 +55,7 @@ pub use crate::relay::report::journal::Tone;
 pub use alert_status::{AlertStatus, FailingReceiver, FailingReceivers};
 pub use attention::{Attention, Consequence, MAX_LISTED_GAPS, Section, list_attention};
 pub use explanation::Explanation;
-pub use gaps::RankedGaps;
+pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalUsage};
 pub use line::StatusLine;
 pub use lines::{ShortView, shard_set_lines, short_status_lines, slot_summary, status_lines};

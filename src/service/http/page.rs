@@ -28,8 +28,8 @@ use crate::relay::pause::PausedSink;
 use crate::relay::report::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
 use crate::relay::report::state::{ObstacleStatus, SinkStatus};
 use crate::service::status::{
-    AlertStatus, Attention, Headline, MAX_LISTED_GAPS, Problem, RankedGaps, Section, StatusLine,
-    Tone, WalUsage, status_lines,
+    AlertStatus, Attention, GapSummary, Headline, MAX_LISTED_GAPS, Problem, RankedGaps, StatusLine,
+    WalUsage, status_lines,
 };
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
@@ -73,10 +73,13 @@ struct PageData {
     paused: Vec<PausedSink>,
     /// The delivery statistics of each sink and destination.
     traffic: Vec<Traffic>,
-    /// The gaps that no problem describes.
+    /// The most urgent gaps. This and `more_gaps` are released fields for other programs. The web
+    /// UI takes its gaps from `attention`.
     gaps: Vec<GapSummary>,
     /// A sentence that counts the gaps that `gaps` omits, if there are any.
     more_gaps: Option<String>,
+    /// The same for the gaps that `attention` omits.
+    gaps_beyond_attention: Option<String>,
     parked: Vec<ParkedCause>,
     /// The number of causes that `parked` omits.
     more_parked: u64,
@@ -88,13 +91,6 @@ struct PageData {
     check: CheckReport,
     /// The statistics of the last hour, if the query has the parameter `hour`.
     hour: Option<Vec<HourPoint>>,
-}
-
-#[derive(Serialize)]
-struct GapSummary {
-    text: String,
-    tone: Tone,
-    fix: Option<String>,
 }
 
 /// Describes one obstacle. The web UI uses `event`, `destination` and `code` to select the events to retry or skip.
@@ -222,11 +218,6 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         code: obstacle.code.clone(),
         catching_up: obstacle.catching_up,
     };
-    let to_gap_summary = |gap: &Attention| GapSummary {
-        text: gap.cause.clone(),
-        tone: gap.tone(),
-        fix: gap.fix.clone(),
-    };
     // Omit the gaps that a running backfill is closing.
     let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
     let shard = status.config.source.sharding().own_shard;
@@ -245,8 +236,9 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         topology: Topology::of(&status.config),
         room: WalUsage::of(&snapshot.monitor),
         traffic: with_parked(journal.traffic(), &parked.obstacles),
-        gaps: snapshot.attention_in(Section::Gaps).map(to_gap_summary).collect(),
-        more_gaps: gaps.describe_omitted(MAX_LISTED_GAPS),
+        gaps: gaps.iter().take(MAX_SUMMARIZED_GAPS).map(GapSummary::of).collect(),
+        more_gaps: gaps.describe_omitted(MAX_SUMMARIZED_GAPS),
+        gaps_beyond_attention: gaps.describe_omitted(MAX_LISTED_GAPS),
         parked: parked.obstacles.iter().take(MAX_LISTED_CAUSES).map(to_parked_cause).collect(),
         // `more_obstacles` counts those that the relay has already left out of its status.
         more_parked: parked.obstacles.len().saturating_sub(MAX_LISTED_CAUSES) as u64
@@ -270,6 +262,9 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         last,
     }
 }
+
+/// How many entries the field `gaps` has at most.
+const MAX_SUMMARIZED_GAPS: usize = 10;
 
 /// How many causes of parked events the web UI lists. Further ones are only counted.
 const MAX_LISTED_CAUSES: usize = 20;

@@ -5,6 +5,9 @@
 
 use std::cmp::Reverse;
 
+use serde::Serialize;
+
+use super::Tone;
 use crate::postgres::monitor::SlotReport;
 use crate::postgres::store::gap::TableGap;
 use crate::primitives::advice::STATUS;
@@ -80,6 +83,21 @@ impl<'a> RankedGaps<'a> {
             more => format!("{} (and {})", describe_size(first), counted(more, "more gap")),
         };
         Some((*first, text))
+    }
+}
+
+/// The description of one gap in `/page.json`.
+#[derive(Debug, Serialize)]
+pub struct GapSummary {
+    text: String,
+    tone: Tone,
+    fix: Option<String>,
+}
+
+impl GapSummary {
+    pub fn of(gap: &TableGap) -> Self {
+        let tone = if gap.fix.is_some() { Tone::Bad } else { Tone::Warning };
+        Self { text: describe_gap(gap), tone, fix: gap.fix.clone() }
     }
 }
 

@@ -167,6 +167,11 @@ async fn a_migration_that_locks_a_polled_table_needs_no_operator() {
     assert_eq!(status["monitor"]["gaps"][0]["fix"], Value::Null, "{status}");
     assert!(!status["problems"].to_string().contains("critical"), "{status}");
 
+    // The released field `gaps` also has the gap that a problem describes.
+    let (_code, page) = relay.get("/page.json").await.unwrap();
+    let page: Value = serde_json::from_str(&page).unwrap();
+    assert_eq!(page["gaps"][0]["tone"], "warning", "{page}");
+
     migration.run("COMMIT").await;
     relay.wait_status("polling to continue", |it| it["problems"] == json!([])).await;
 }

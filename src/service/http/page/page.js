@@ -148,11 +148,11 @@ function displayAbsence({ message, fix: toType }) {
   displayFix(toType);
 }
 
-function displayGaps({ gaps, more_gaps: more }) {
+function displayGaps({ attention, gaps_beyond_attention: more }) {
+  const gaps = attention.filter((it) => it.section === "gaps");
   find("#gaps").hidden = !gaps.length;
   show(find("#gaps ul"), [gaps, more], () => [
-    ...gaps.map((it) => toned(it.tone, make("div", {}, make("p", {}, ...prose(it.text)),
-      it.fix ? make("div", { class: "fix" }, ...fix(it.fix)) : null))),
+    ...gaps.map(entryRow),
     ...(more ? [make("li", { class: "note" }, make("span", {}, ...prose(more)))] : []),
   ]);
 }
