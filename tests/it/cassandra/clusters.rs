@@ -245,7 +245,11 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
 
     // With a replication factor of 3 on a single node, `system_auth` has no quorum. The relay must treat that as an outage,
     // and not as a missing permission.
-    fixture.keyspace.run("ALTER KEYSPACE system_auth WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}").await;
+    let remove_quorum = "ALTER KEYSPACE system_auth WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}";
+    // Our own driver then waits for the schema to agree, which fails if it has to log in again.
+    if let Err(error) = fixture.keyspace.try_run(remove_quorum).await {
+        eprintln!("{error}");
+    }
     let status = relay
         .wait_status("the outage", |it| it["reason"].to_string().contains("Unable to perform"))
         .await;

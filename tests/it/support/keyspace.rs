@@ -162,11 +162,17 @@ impl Keyspace {
 
     /// Runs statements that are separated by `;`. `$k` stands for the keyspace.
     pub(crate) async fn run(&self, script: &str) {
+        self.try_run(script).await.unwrap();
+    }
+
+    /// Is like [`Self::run`], but returns the first failed statement with its error.
+    pub(crate) async fn try_run(&self, script: &str) -> Result<(), String> {
         let script = script.replace("$k", &self.name);
         for statement in script.split(';').filter(|it| !it.trim().is_empty()) {
             let result = self.session.get_session().query_unpaged(statement, ()).await;
-            result.unwrap_or_else(|error| panic!("{statement}: {error}"));
+            result.map_err(|error| format!("{statement}: {error}"))?;
         }
+        Ok(())
     }
 
     pub(crate) async fn rows<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: &str) -> Vec<R> {
