@@ -151,7 +151,10 @@ fn lead_with_cause(metric: M, cause: Problem, symptom: Option<Explanation>) -> E
         // Once the slot or the database is gone, only its recovery helps.
         let is_source_gone = kind == ProblemKind::SlotLost
             || (kind == ProblemKind::SourceUnreachable && metric == M::MonitorUp);
-        if let Some(symptom_fix) = symptom.fix.filter(|_| !is_stated && !is_source_gone) {
+        if !is_stated
+            && !is_source_gone
+            && let Some(symptom_fix) = symptom.fix
+        {
             fix = format!("{fix}; {symptom_fix}");
         }
         failures.add_all(&symptom.failures);

@@ -262,9 +262,10 @@ fn describe_caught_up(status: &StatusSnapshot) -> Option<String> {
 fn held_by_line(relay: &RelayStatus) -> StatusLine {
     let label = "held by";
     let Some(oldest) = &relay.blocked_by else { return StatusLine::new(label, "nothing") };
-    let (event, sink, destination) = (&oldest.event, &oldest.sink, &oldest.destination);
+    let event = &oldest.event;
+    let sink = &oldest.sink;
     // The sink and the destination are empty if routing has not determined them, as for an event that matches no route.
-    let target = match (sink.as_str(), Destination::label(destination)) {
+    let target = match (sink.as_str(), Destination::label(&oldest.destination)) {
         ("", "") => String::new(),
         (sink, "") => format!(" for sink `{sink}`"),
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),

@@ -82,12 +82,14 @@ fn random_status(random: &mut StdRng) -> (StatusSnapshot, Vec<String>) {
     let mut failures = Vec::new();
     for destination in ["a", "b", "c"] {
         if random.random_bool(0.5) {
-            let (error, fix) = (new_text(random), new_text(random));
+            let error = new_text(random);
+            let fix = new_text(random);
             failures.push(add_obstacle(&mut status, destination, &error, &fix));
         }
     }
     if random.random_bool(0.4) {
-        let (error, fix) = (new_text(random), new_text(random));
+        let error = new_text(random);
+        let fix = new_text(random);
         failures.push(add_outage(&mut status, &error, &fix));
     }
     if random.random_bool(0.3) {
@@ -147,7 +149,8 @@ fn add_obstacle(
 }
 
 fn add_outage(status: &mut StatusSnapshot, error: &str, fix: &str) -> ReportedFailure {
-    let (reason, fix) = (error.to_owned(), Some(fix.to_owned()));
+    let reason = error.to_owned();
+    let fix = Some(fix.to_owned());
     let outage = BlockedDestination { reason, fix, ..BlockedDestination::default() };
     let failure = outage.failure(SINK);
     status.relay.sinks[0].connected = false;
@@ -171,7 +174,8 @@ fn assert_stated_once(status: &StatusSnapshot, texts: &[&str]) {
         }
     }
 
-    let (is_active, failures) = (true, Vec::new());
+    let is_active = true;
+    let failures = Vec::new();
     let StatusSnapshot { relay, monitor, .. } = status;
     let readings =
         History::default().take_readings(relay, monitor, is_active, failures, Moment::now());

@@ -112,7 +112,7 @@ impl<'a> Diagnosis<'a> {
         let delays = self.related_problems(metric, Relation::DELAY.causes);
         // The problem of a stall names an awaited standby itself.
         let is_stalled = delays.iter().any(|problem| problem.kind == Kind::Stalled);
-        let standby = latent::awaited_standby(self.monitor).filter(|_| !is_stalled);
+        let standby = if is_stalled { None } else { latent::awaited_standby(self.monitor) };
         let mut on_server = Vec::from_iter(standby);
         // The transactions are sorted by age. The oldest explains the slot's lag only if it is at least as old as that lag.
         if let Some(oldest) = self.monitor.holding.first()
