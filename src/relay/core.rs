@@ -12,11 +12,38 @@
 //! A *draining* session stops reading, and waits for the work in flight. To *reopen* is to end the session, so that the next
 //! one reads again from the confirmed position.
 //!
-//! During an *outage*, no sink accepts events. If the window fills, a *lookahead* reads on without keeping the events, and
-//! sends a few as *probes* to find a destination that works. A *live* event is one from the stream, and not from a resend.
+//! The submodules share the following terms.
 //!
-//! The events of an outage normally stay in the WAL. Once the slot retains more than the configured *WAL budget*, they are
-//! parked instead, so that their position can be confirmed and the WAL released.
+//! - A *live* event comes straight from the source. Its `number` is its sequence number in the
+//!   session, by which [`ack`] settles it. An event's [`unsettled::Origin`] says whether it is
+//!   live, retried or resent.
+//! - The *store* is the backend's storage for parked events, which are also called *stored*.
+//! - A *queue* is the held and stored events of one ordering key in one sink. A key that has a
+//!   queue is a *blocked key*. A *blocked destination* is one that its sink has reported as
+//!   accepting no events, or that has rejected several in a row.
+//! - A *failure group*, or group, is the blocked keys that wait for one destination for the same
+//!   reason, which is the group's *cause*.
+//! - A *retry* is one attempt to deliver a key's held events, or one *page* of its stored events,
+//!   which is first *loaded* from the store. A *catch-up* delivers a group's stored events after
+//!   its destination has recovered.
+//! - An event is *invalid* if it is itself at fault, rather than its destination. It is *in doubt*
+//!   if a broker may have it without having acknowledged it. It is *halting* if it must stay in
+//!   memory and hold back the confirmed position, as under `refused: halt`.
+//! - An unsent event is *recalled* from its sink if its key or destination is blocked, and
+//!   *evicted* if its sink is unreachable or its circuit breaker is open. To *withdraw* events is
+//!   to make the sink's client give up those in flight.
+//! - In a *total outage*, no destination accepts events. If the window fills, a *lookahead* reads
+//!   on without keeping the events, and sends a few as *lookahead probes* to find a destination
+//!   that works.
+//! - The *resender* is the backend's task that reads the rows of a resend. Each attempt to resend
+//!   an event has a *ticket*, the number under which its outcome is reported.
+//! - An *exhausted* source reads nothing more until all its events are settled, as at the end of a
+//!   backfill.
+//!
+//! The events of an outage normally stay in the WAL. Once the slot retains more than the configured
+//! *WAL budget*, there is *WAL pressure*: they are parked instead, so that their position can be
+//! confirmed and the WAL released. The *parking allowance* is how many bytes may be parked for that
+//! purpose.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -26,9 +53,9 @@
 //! | [`overlap`] | Tracks the keys whose backfilled events must be sent again, because an older event followed them in the stream |
 //! | [`lookahead`] | Reads past a full window during an outage |
 //! | [`pressure`] | Decides whether an outage parks events so that the source can release its WAL, and how many |
-//! | [`resend`] | Executes the orders of the backend's task that runs a resend |
+//! | [`resend`] | Executes the resender's orders |
 //! | [`resending`] | Tracks the keys being resent, and the live events that wait for them |
-//! | [`resent`] | Reports the outcome of each resent event to the backend's task |
+//! | [`resent`] | Reports the outcome of each resent event to the resender |
 //! | [`shutdown`] | Records whether and why the session is draining, and until when |
 //! | [`doubts`] | Remembers the unacknowledged events that a broker may have stored |
 //! | [`ack`] | Computes the position up to which all events are settled |
@@ -107,28 +134,24 @@ const REOPEN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Core<'a> {
-    /// The state that all parts of the core share. It includes the time, the [`Pipeline`], `acks`, which tracks the settled
-    /// events, and `receipts`, which collects their receipts until they are stored.
+    /// The state that all parts of the core share.
     cx: Context<'a>,
     intake: Intake,
     /// Manages the held and parked events.
     parker: Parker,
-    /// What the source reported about itself with the last tick. Its `log` gives the end of the WAL and the WAL budget, and is
-    /// `None` for a source without them.
+    /// What the source reported about itself with the last tick.
     health: Health,
     /// The delivery outcomes that are collected from the sinks' reports. It is a field only to reuse its allocations.
     outcomes: Outcomes,
     timeouts_checked_at: Instant,
-    /// Estimates the age of the oldest unconfirmed event, for the Kafka sink. That sink stops tracking idle topics, but must keep any topic
-    /// that was used within this age, because the topic's unconfirmed events may be sent again.
+    /// Estimates the age of the oldest unconfirmed event, for the sinks.
     unconfirmed_age: UnconfirmedAge,
 }
 
 impl<'a> Core<'a> {
     /// Starts a session on a stream in which everything up to `start` is settled.
     ///
-    /// `pipeline` has the state that outlives a session, such as the sinks and the router. `storage` says whether events can be
-    /// parked, and what the store already holds.
+    /// `storage` says whether events can be parked, and what the store already holds.
     pub fn new(
         pipeline: &'a mut Pipeline,
         start: Position,
@@ -140,12 +163,7 @@ impl<'a> Core<'a> {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
         };
-        // `recoveries` counts how often `pgoutbox recover` has requested each table's rows again. A sink puts the count into
-        // its deduplication IDs, so that its receiver does not discard those rows as duplicates.
         pipeline.dispatch.begin_session(&session_start.recoveries);
-        // After a backfill, the stream can contain events that the backfill has already sent, and the core normally omits these duplicates.
-        // But if the backfill has sent a key's event 2, and the stream then delivers its event 1, event 2 must be sent again so that it
-        // arrives last. `repeated_keys` tracks such keys.
         pipeline.repeated_keys.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         // Show in the metrics that this instance reads the source.
@@ -154,7 +172,6 @@ impl<'a> Core<'a> {
         let stores_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
         let mut cx = Context::new(pipeline, start, stores_receipts, now);
         Self {
-            // The parked events of `deferred_tables` are not retried in this session, because unread rows may precede them.
             parker: Parker::new(&mut cx, start, storage, session_start.deferred_tables),
             cx,
             intake: Intake::default(),
@@ -174,7 +191,6 @@ impl<'a> Core<'a> {
                 // Another instance has taken over. The failure is transient, because the next session simply stands by.
                 self.disconnect(Failure::transient(failure.to_string()));
             }
-            // The store has written a batch of receipts.
             Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
             // The store's writes up to `position` are durable, so the events that they parked can be confirmed. This answer can
             // arrive after the session has ended, so return before `advance`, which would send events.
@@ -298,7 +314,6 @@ impl<'a> Core<'a> {
     /// Recomputes every counter and index of parking and resending, and panics at a difference.
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self) {
-        // An origin says where an event at a sink came from, such as the stream, the store or a resend.
         let origins = self.cx.pipeline.dispatch.sinks().flat_map(dispatch::SinkDispatcher::origins);
         let origins: Vec<_> = origins.collect();
         self.parker.queues().check_invariants(&origins);
@@ -318,8 +333,7 @@ impl<'a> Core<'a> {
         let Self { cx, parker, outcomes, .. } = self;
         // `outcomes` has two lists that are filled only on demand. A resend needs the individual acknowledgements, to report on its events.
         outcomes.collects_acks = cx.resending.reporter.needs_acks();
-        // In `groups`, the parker remembers a destination's rejections until that destination accepts an event again. So the list of
-        // accepting destinations is needed only while there are rejections to forget.
+        // The accepting destinations are needed only while the parker has rejections to forget.
         outcomes.collects_accepting_destinations = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
             &cx.pipeline.router,
@@ -327,7 +341,6 @@ impl<'a> Core<'a> {
             &mut cx.receipts,
             cx.now,
         );
-        // RabbitMQ had no queue for these events, and their route is configured to drop them.
         let dropped_as_unroutable = std::mem::take(&mut outcomes.unroutable);
         cx.pipeline.metrics.events_unroutable.inc_by(dropped_as_unroutable);
         parker.on_outcomes(cx, outcomes);
@@ -335,19 +348,16 @@ impl<'a> Core<'a> {
 
     /// Does the periodic work: checks the WAL budget and the timeouts, updates the status, and reopens the session if necessary.
     fn on_tick(&mut self, health: Health, effects: &mut Effects) {
-        // An exhausted source reads nothing more until all its events are settled, as at the end of a backfill.
         self.parker.set_source_exhausted(health.is_exhausted);
         self.health = health;
-        // Compare the retained WAL with the WAL budget, and decide how many bytes of events may be parked to release it.
         self.parker.update_pressure(&mut self.cx, self.health.log);
         let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
         if self.intake.is_looking_ahead() {
-            // A session that looks ahead cannot confirm, so parking would release no WAL. `allowance` is the number of bytes
-            // that may be parked for the WAL budget until the next tick.
+            // A session that looks ahead cannot confirm, so parking would release no WAL.
             pressure.allowance = 0;
         }
-        // `startup_failure` says why the sink could not connect when the relay started. It is obsolete once every sink has
-        // found out for itself whether its broker is reachable.
+        // `startup_failure` is obsolete once every sink has found out for itself whether its broker
+        // is reachable.
         if startup_failure.is_some()
             && dispatch.sinks().all(|sink| sink.is_unreachable() || sink.is_connected())
         {
@@ -355,7 +365,6 @@ impl<'a> Core<'a> {
         }
 
         self.check_timeouts();
-        // Sample how fast parked events are being delivered, for the status.
         self.parker.observe_catch_up(self.cx.now.instant);
         let must_reread = self.look_ahead();
 
@@ -371,8 +380,7 @@ impl<'a> Core<'a> {
         }
         // There are four reasons for a new session:
         // - A lookahead has discarded events that must now be read again.
-        // - The stream has repeated a backfilled event, which an operator may have skipped in the meantime. Intake cannot tell, because
-        //   the skipped events are read from the store at the start of a session.
+        // - Intake needs a fresh list of the skipped events from the store.
         // - The source asks for it, for example because a backfill starts or ends.
         // - A topic's partition count has changed.
         if self.is_running()
@@ -408,7 +416,6 @@ impl<'a> Core<'a> {
         // therefore useful only if they can be parked, which `can_make_room` checks. It is unnecessary if the window is about
         // to be freed anyway: by parking for the WAL budget, or by parking dead letters, which happens even during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
-        // Only a limited number of bytes may be parked to release WAL. `fits_cap` says that all events in memory fit within that limit.
         let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
         if may_probe
             && !wal_budget_parks_all
@@ -430,7 +437,6 @@ impl<'a> Core<'a> {
     /// Handles the timeouts of held events, and releases the live events that have waited too long for a resend of their key.
     fn check_timeouts(&mut self) {
         self.timeouts_checked_at = self.cx.now.instant;
-        // The sweep parks the events that have been held long enough, and schedules retries.
         self.parker.sweep(&mut self.cx);
         let overdue = self.cx.resending.release_overdue(self.cx.now.instant);
         self.parker.release_live(&mut self.cx, overdue);
@@ -543,8 +549,8 @@ impl<'a> Core<'a> {
             self.is_connected() && self.parker.queues().has_pending_removal()
         };
         let is_storing_receipts = self.is_connected() && !self.cx.receipts.is_idle();
-        // `has_only_probes` refers to the events that test a failing destination whose circuit breaker is open, and not to a
-        // lookahead. They are unlikely to be acknowledged, so only a stop waits for them, in order to park them.
+        // Test events for an open circuit breaker are unlikely to be acknowledged, so only a stop
+        // waits for them, in order to park them.
         let is_sending = |sink: &dispatch::SinkDispatcher| {
             if sink.is_paused() {
                 return !sink.is_drained() || (parks_paused_events && sink.unsettled_count() > 0);
@@ -552,7 +558,6 @@ impl<'a> Core<'a> {
             sink.unsettled_count() > 0
                 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };
-        // Events in memory may be waiting for a schema from the registry.
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading
             && !awaits_schemas
@@ -571,7 +576,6 @@ impl<'a> Core<'a> {
             return Some(failure.clone());
         }
         let State::Halted { reason, fix } = self.status().state() else { return None };
-        // A *definite* failure is one that retrying cannot fix.
         let mut failure = Failure::definite(reason);
         if let Some(fix) = fix {
             failure = failure.fix(fix);

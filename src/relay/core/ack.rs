@@ -9,8 +9,7 @@
 //! which means that it would survive a database failover. The write's *barrier* is the position that must be durable for
 //! this. The barrier is met when the source's stream reaches it, or when the store reports it as durable.
 //!
-//! Intake registers events and positions here, and parking settles the events. The submodule `bitmap` stores which event
-//! numbers are settled. There is no clock and no I/O.
+//! There is no clock and no I/O.
 
 mod bitmap;
 

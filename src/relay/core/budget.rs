@@ -44,8 +44,7 @@ impl RetryBudget {
         has_token
     }
 
-    /// Adds `tokens`, which may be a fraction. Callers do this for each successful delivery, so that more retries are
-    /// allowed while more events get through.
+    /// Adds `tokens`, which may be a fraction.
     pub(super) fn refill(&mut self, tokens: f64) {
         self.full_at =
             self.full_at.and_then(|full_at| full_at.checked_sub(self.interval.mul_f64(tokens)));

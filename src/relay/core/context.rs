@@ -16,16 +16,10 @@ pub(super) struct Context<'a> {
     pub(super) now: Now,
     /// From this time on, another instance may own the stream. `None` means that ownership does not expire.
     pub(super) owned_until: Option<Now>,
-    /// The routes, sinks and memory budgets, which outlive the session.
     pub(super) pipeline: &'a mut Pipeline,
-    /// Tracks which events are settled, and so which position may be confirmed.
     pub(super) acks: AckTracker,
-    /// Collects receipts until the store has them.
     pub(super) receipts: Recorder,
-    /// The state of an operator's resend. It briefly holds back new events of a resent key, so that they follow the old ones.
     pub(super) resending: Resending,
-    /// Says whether the source is still connected, and whether the session is *draining*: waiting for the events that it
-    /// has already read, before it ends.
     pub(super) shutdown: Shutdown,
 }
 
@@ -48,9 +42,9 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether events may be handed to a sink, which requires that this instance is connected to the stream and owns it.
-    /// Otherwise another instance may have taken over, and an event sent from here could arrive after its newer events.
-    /// The sabotage `SendWithoutLease` keeps sending after the ownership has expired.
+    /// Whether events may be handed to a sink, which requires that this instance is connected to
+    /// the stream and owns it. Otherwise another instance may have taken over, and an event sent
+    /// from here could arrive after its newer events.
     pub(super) fn may_send(&self) -> bool {
         let ownership_expired =
             self.owned_until.is_some_and(|deadline| self.now.has_reached(deadline));

@@ -1,17 +1,29 @@
 //! Owns all sinks of a relay, each with the events that are queued for it or in flight.
 //!
-//! Every sink is wrapped in a [`SinkDispatcher`], which decides when its events are sent. The sinks are added once, at
-//! startup, and outlive a session. The core then calls [`Dispatch::flush`] to send queued events, and
-//! [`Dispatch::collect_reports`] to learn their outcomes.
+//! Every sink is wrapped in a [`SinkDispatcher`], which decides when its events are sent. The sinks
+//! are added once, at startup, and outlive a session. The core then calls [`Dispatch::flush`] to
+//! send queued events, and [`Dispatch::collect_reports`] to learn their outcomes.
+//!
+//! This folder adds these terms to [those of the core](crate::relay::core):
+//!
+//! - A *delivery* is an event that is queued for a sink or in flight.
+//! - The sink *closes* a lane while it cannot send there, for example because the topic is blocked.
+//! - A *request slot* is the capacity for one request in flight, in a sink that limits its
+//!   concurrent requests.
+//! - A *key probe* is a delivery that is likely to fail, because its key's last attempt has failed.
+//! - A *test event* is sent while its circuit breaker is open, to show whether the destination has
+//!   recovered.
+//! - In a *reset*, the sink's client drops everything in flight, and those deliveries return to
+//!   their lanes.
 //!
 //! The submodules are the dispatcher and its parts:
 //!
 //! - `outgoing` has the [`SinkDispatcher`] itself.
 //! - `batching` briefly delays the events of a backlog, so that they reach Kafka in large batches.
-//! - `blocked` lists the destinations that the sink has reported as accepting no events.
+//! - `blocked` lists the destinations that the sink has reported as blocked.
 //! - `breakers` has the circuit breakers, which open when deliveries keep failing.
-//! - `slots` shares the concurrent requests of an HTTP, NATS, SQS or SNS sink among its destinations.
-//! - `limit` lowers the number of those requests while the receiver is overloaded.
+//! - `slots` shares the request slots among the destinations.
+//! - `limit` lowers the number of concurrent requests while the receiver is overloaded.
 //! - `rate` enforces the setting `max_rate`, in events per second.
 //! - `returned` is the retry policy for events that a broker declines for now, as with a nack.
 //! - `spans` records OpenTelemetry spans for acknowledged and rejected events.
@@ -55,7 +67,7 @@ pub struct Dispatch {
     sinks: Vec<SinkDispatcher>,
     /// The most events per second that each sink is handed, or `None` for no limit.
     max_rate: Option<usize>,
-    /// The relay's recent history, which the web UI shows. The traffic statistics of each destination are written to it.
+    /// The journal that receives the traffic statistics of each destination.
     journal: Journal,
     jitter: SmallRng,
 }
@@ -141,8 +153,9 @@ impl Dispatch {
         self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
 
-    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. The Kafka sink forgets a topic that has been idle for
-    /// long. It does not count the last `age` as idle time, because the events of that period would be sent again if the session ended.
+    /// Tells the sinks that the oldest unconfirmed event was read at most `age` ago. A sink must
+    /// not forget a topic that was used within that time, because its events would be sent again if
+    /// the session ended.
     pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_unconfirmed_age(age);
@@ -151,9 +164,9 @@ impl Dispatch {
 
     /// Forgets the events of the previous session, and passes `recoveries` to the sinks.
     ///
-    /// An operator can have a table's processed rows sent again with `pgoutbox recover`, and `recoveries` counts per table
-    /// how often that was done. Some receivers discard a message whose deduplication ID they have seen. Their sinks
-    /// include the count in that ID, so that the rows are accepted again.
+    /// `recoveries` counts per table how often `pgoutbox recover` has requested its rows again. A
+    /// sink includes the count in its deduplication IDs, so that its receiver does not discard
+    /// those rows.
     pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
         for dispatcher in self.sinks_mut() {
             dispatcher.sink.set_recoveries(recoveries);

@@ -1,4 +1,4 @@
-//! Remembers the events that are *in doubt*: a broker may have them, although it has not acknowledged them.
+//! Remembers the events that are in doubt.
 //!
 //! Each sink's dispatcher adds the events that it transmitted without learning the outcome. If an operator later skips such
 //! an event, consumers may still receive it, so the reply to `parked skip` says how many skipped events are in doubt.
@@ -78,7 +78,6 @@ mod tests {
 
     #[test]
     fn no_event_is_lost_when_the_set_overflows() {
-        // The places differ only in their ordinal, which is an event's index within its transaction.
         let place = |ordinal| Place { ordinal, ..Place::default() };
         let mut doubts = InDoubtEvents::default();
         let last = 3 * u32::try_from(MAX_EXACT_PLACES).unwrap();

@@ -1,20 +1,17 @@
 //! Takes the source's changes in order, and numbers and routes each event.
 //!
-//! The core passes every batch to [`Intake::accept`]. An event then goes to its sink, or to the [`Parker`] if it cannot be
-//! routed or must wait behind an earlier event. The parker keeps the held and parked events.
+//! The core passes every batch to [`Intake::accept`]. An event then goes to its sink, or to the
+//! [`Parker`] if it cannot be routed or must wait behind an earlier event.
 //!
 //! During an outage, a [`Lookahead`] can take over the rest of the session. It only searches the changes for a destination
 //! that accepts events. Changes that it sees, or that arrive after intake has stopped, are *discarded*: no later position is
 //! confirmed, so the next session reads them again.
 //!
-//! While an operator's resend repeats the old events of a key, consumers must still receive its newest event last.
-//! `cx.resending` therefore does one of two things with each *live* event of that key, which is one from the source. It
-//! *notes* the event's ID, to send the event once more after the old ones. Or, when the key is nearly done, it briefly
-//! *holds the event back*. `release_key` returns the events that it has held back, and `Parker::release_live` then sends
-//! each of them, or keeps it if its key or destination is blocked.
+//! While an operator's resend repeats the old events of a key, consumers must still receive its
+//! newest event last. Each live event of that key therefore passes through
+//! [`resending`](super::resending), which notes it or briefly holds it back.
 //!
-//! A batch's `share` is its reservation of window memory. `cx.acks` numbers the events, and derives the position to confirm from those
-//! that are settled.
+//! A batch's `share` is its reservation of window memory.
 
 use std::time::Duration;
 
@@ -50,9 +47,8 @@ pub(super) struct Intake {
     halt_reason: Option<Failure>,
     /// Changes were left for the next session, so no later position may be confirmed.
     has_discarded: bool,
-    /// The session must be replaced by a new one. Intake was about to repeat an event that a backfill had already settled,
-    /// but an operator may have skipped that event during this session. Only a new session, which reads the store again,
-    /// can tell whether to send it.
+    /// The session must be replaced by a new one. Intake was about to repeat a backfilled event
+    /// that an operator may have skipped, and only a new session can tell whether to send it.
     needs_reopen: bool,
     /// Once a lookahead has started, it takes all further changes of the session.
     lookahead: Option<Lookahead>,
@@ -96,7 +92,6 @@ impl Intake {
 
     /// Runs the lookahead's periodic work, if there is a lookahead. Returns whether it cannot read on for lack of window memory.
     pub(super) fn tick_lookahead(&mut self, cx: &mut Context<'_>, parker: &mut Parker) -> bool {
-        // A *probe* is an event that the lookahead has sent to test a destination. The lookahead retries the probes that were rejected.
         let rejected = parker.take_rejected_probes();
         let Some(lookahead) = &mut self.lookahead else { return false };
         lookahead.on_tick(cx, parker, rejected);
@@ -139,10 +134,8 @@ impl Intake {
                     cx.acks.begin_transaction();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
-                // The stream overlaps here with what a backfill has read, and `is_backfilled` says whether the backfill has
-                // settled this event. Such an event is normally left out. But suppose that the backfill sent event 2 of a key
-                // and missed event 1. The stream now sends event 1, and must repeat event 2 so that the newest arrives last.
-                // `repeated_keys` has the keys for which the stream has sent an event from the overlap.
+                // `is_backfilled` says whether the backfill has settled this event. Such an event
+                // is left out, unless its key is repeated, as `overlap` explains.
                 Change::Overlap { event, is_backfilled } => {
                     let key = cx.pipeline.router.ordering_key(&event);
                     if is_backfilled && !cx.pipeline.repeated_keys.contains(key) {
@@ -247,14 +240,14 @@ impl Intake {
                 pipeline.metrics.events_unmatched.inc();
                 settle_dropped(cx, &event, /* route */ None);
             }
-            // No message can be built from the event, for example because its payload fails schema validation.
             Routed::Undeliverable(event) => {
                 let number = cx.acks.register_event();
                 // An earlier session may have parked the event without confirming it. If so, this call settles it and returns true.
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
-                // The failure is *provisional* if a newer schema version from the registry could make the event deliverable.
+                // A newer schema version from the registry could make an event with a provisional
+                // failure deliverable.
                 let may_match_new_schema = event.provisional.is_some();
                 if may_match_new_schema {
                     // Parking may then deliver this event while its key is still being resent. Release the earlier events that the
@@ -275,11 +268,8 @@ impl Intake {
 
 /// Records that the source has sent everything up to `position`.
 fn on_position_reached(cx: &mut Context<'_>, parker: &mut Parker, position: Position) {
-    // A setback is a failure at a certain position that has kept the relay halted across sessions. It is over once the
-    // stream has passed that position.
+    // A setback is over once the stream has passed its position.
     cx.pipeline.setback.take_if(|setback| setback.position < position);
-    // A session may begin by rereading events that an earlier session has parked, so the parker checks each event for that. The position
-    // tells the parker when the stream has passed all such events.
     parker.on_position(position);
 }
 
@@ -313,10 +303,9 @@ fn send_or_hold(
 /// Settles an event that the configuration drops. `route` is `None` if no route matches it.
 fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, route: Option<RouteIndex>) {
     let why = if route.is_some() { "by its route" } else { "no route matches it" };
-    // The receipt names the route or setting that dropped the event. Nothing has failed, so it has no error code.
+    // Nothing has failed, so the receipt has no error code.
     let error_code = None;
     cx.receipts.add_discarded(event, cx.now, || dropped_by(route, error_code));
-    // The journal keeps a sample of recent events for the web UI.
     let no_destination = "";
     cx.pipeline.journal.sample_event(event, no_destination, SampledOutcome::Dropped, why);
     let number = cx.acks.register_event();

@@ -1,8 +1,6 @@
 //! The interface between the driver and the core.
 //!
 //! The driver calls `Core::step` with one [`Input`] at a time, and then carries out the [`Effects`].
-//!
-//! Before a session ends in an orderly way, it *drains*: it waits until a deadline for the events that it has already read.
 
 use tokio::time::Instant;
 
@@ -21,7 +19,7 @@ pub enum Input<'a> {
     /// The store has answered a job, or reports which writes are durable. It may also report *fencing*: the session must end,
     /// because another process owns the stream or the outcome of a write is unknown.
     Store(StoreAnswer),
-    /// The task that runs a resend has an instruction for the core, such as a page of events to send.
+    /// The resender has an order for the core, such as a page of events to send.
     Resend(ResendOrder),
     /// An operator has made a request about parked events. The driver sends this only while `Core::accepts_request`
     /// returns true. [`Effects::reply`] answers it, possibly in a later step.
@@ -52,7 +50,8 @@ pub struct Effects {
     pub store_jobs: Vec<StoreJob>,
     /// The answer to the pending [`Input::Request`], once there is one.
     pub reply: Option<Result<ParkedAnswer, Failure>>,
-    /// The driver must wake the background task that runs resends, so that it checks whether an operator has requested a new resend.
+    /// The driver must wake the resender, so that it checks whether an operator has requested a new
+    /// resend.
     pub wake_resender: bool,
     /// A new snapshot for the relay's status, if this step has taken one.
     pub status: Option<SessionSnapshot>,

@@ -1,13 +1,13 @@
 //! Reads past a full window during an outage, to find out whether a destination further on accepts events.
 //!
-//! Nothing that is read here is numbered or confirmed, and most events are discarded. A few per destination are sent as
-//! *probes*. A probe is always the first undelivered event of its ordering key, so it cannot overtake anything.
+//! Nothing that is read here is numbered or confirmed, and most events are discarded. A few per
+//! destination are sent as lookahead probes, which this file simply calls probes. A probe is always
+//! the first undelivered event of its ordering key, so it cannot overtake anything.
 //!
 //! Any acknowledgement shows that a destination works, which ends the outage and the session. The next session reads again
 //! from the confirmed position, and parks what is still undeliverable, to make room for the events that can be delivered.
 //!
 //! Intake starts the lookahead, and passes it each event that it reads from then on.
-//! The `Parker` knows which keys have held or parked events. `Context` gives access to the time, the sinks and the limits.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -34,7 +34,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 /// At most this many rejected probes are kept for a retry. It is below [`MAX_OUTSTANDING_PROBES`], so that retries alone
 /// never pause reading.
 const MAX_RETRIES: usize = 32;
-/// Reading stops once this many ordering keys have been seen, which bounds their memory to about 4 MiB.
+/// Reading stops once this many ordering keys have been seen, which bounds their memory.
 const MAX_KEYS: usize = 200_000;
 /// A source that sends nothing for this long, with the window's memory in use, is waiting for that memory.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ type ProbeTarget = (SinkIndex, Destination, Option<Lane>);
 pub(super) struct Lookahead {
     /// The sink and ordering key of every event that was read. The sink is `None` for an event without a route.
     seen_keys: HashSet<(Option<SinkIndex>, u64)>,
-    /// How many probes each target has been sent in the current interval.
+    /// How many probes each [`ProbeTarget`] has been sent in the current interval.
     probes_per_target: HashMap<ProbeTarget, u8>,
     /// At most one rejected probe per target, which is sent again in the next interval. A later event of the same key cannot
     /// take its place, because that would overtake it. Without retries, a target whose events all have one key could
@@ -116,7 +116,6 @@ impl Lookahead {
             self.retries.clear();
         }
 
-        // `max_wait` is unlimited in production. Tests set it to shorten the interval.
         if cx.now.instant >= self.interval_started_at + PROBE_INTERVAL.min(sabotage::max_wait()) {
             self.probes_per_target.clear();
             self.interval_started_at = cx.now.instant;
@@ -155,8 +154,7 @@ impl Lookahead {
                 }
             }
             Routed::Undeliverable(event) => {
-                // The event cannot be sent, but later events of its key must not overtake it. `unroutable_key` is its ordering
-                // key, or the substitute for an unreadable message that `follows_seen_event` describes.
+                // The event cannot be sent, but later events of its key must not overtake it.
                 if let Some(key) = unroutable_key(&event) {
                     self.seen_keys.insert((event.sink, key));
                 }
@@ -167,8 +165,6 @@ impl Lookahead {
 
     /// Whether the lookahead has already read an event that must be delivered before this one. That is an event with the
     /// same ordering key, and with either the same sink or, because it could not be routed, an unknown one.
-    ///
-    /// An event whose key is unknown is recorded under `table_wide_key`, and precedes all later events of its table.
     fn follows_seen_event(&self, event: &RoutedEvent) -> bool {
         let mut keys = [event.ordering_key, Some(table_wide_key(event))].into_iter().flatten();
         keys.any(|key| {
@@ -199,9 +195,8 @@ fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> ProbeTarget {
 
 /// Whether the event can be sent without overtaking one that waits elsewhere in the core.
 ///
-/// Events wait in two places. The parker has the held and parked events, and `blocking_group` is `Some` if this event must queue behind
-/// some of them, because its key or destination is blocked. An operator's resend also holds back new events briefly, so that they follow
-/// the resent ones. No probe is sent while the resend holds any event, whatever its key.
+/// That is the case if neither its key nor its destination is blocked, and no resend holds back any
+/// live event.
 fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
     parker.blocking_group(event, place).is_none() && cx.resending.held_count() == 0
 }

@@ -1,7 +1,8 @@
 //! Keeps the events of one sink in order, and decides which of them the sink's dispatcher may send now.
 //!
-//! Each event that is pushed becomes a *delivery* with an ID. It stays here until it is *settled*, which in this module
-//! means that it needs no further attempt, or until parking [takes it out](DeliveryQueue::take_if).
+//! Each event that is pushed becomes a delivery with an ID. It stays here until it is *settled*,
+//! which in this module means that it needs no further attempt, or until parking [takes it
+//! out](DeliveryQueue::take_if).
 //!
 //! ```text
 //! push ─▶ Waiting ── its lane has room ─▶ Ready ── record_sent ─▶ InFlight ── settle ─▶ (removed)
@@ -20,9 +21,9 @@
 //! - In a [*reset*](crate::sink::Report::Reset), the sink's client drops everything in flight, for example after losing
 //!   its connection. Every unsettled delivery is then sent again, in order.
 //!
-//! A lane is *closed* while the sink cannot send there, and *paused* during a backoff. Other lanes continue meanwhile.
-//! The submodule `lane` has the state of one lane, and decides whether it has room. The code is pure, and takes the time
-//! as an argument.
+//! A lane is *closed* while the sink cannot send there, and *paused* during a backoff, which is
+//! unrelated to an operator's pause. Other lanes continue meanwhile. The code is pure, and takes
+//! the time as an argument.
 
 mod lane;
 
@@ -53,9 +54,9 @@ pub struct DeliveryQueue<E> {
     pauses: BTreeSet<(Instant, Lane)>,
     /// The IDs of the deliveries that may be sent, in the order in which to send them.
     ready: VecDeque<u64>,
-    /// Whether `lane_limit` applies. It does with `Pace::SlowStart`, which despite its name is the normal pace even for sinks that have a
-    /// fixed limit and no slow start. With `Pace::OneByOne`, the sink has temporarily restricted every lane to one event at a time, to
-    /// find out which event the broker rejects.
+    /// Whether `lane_limit` applies. It does with `Pace::SlowStart`, which despite its name is the
+    /// normal pace even for sinks with a fixed limit. `Pace::OneByOne` restricts every lane to one
+    /// event at a time.
     pace: Pace,
     /// How many events of one lane the sink normally accepts at once.
     lane_limit: LaneLimit,
@@ -231,7 +232,6 @@ impl<E> DeliveryQueue<E> {
         delivery.failed_attempts = delivery.failed_attempts.saturating_add(1);
         let lane = delivery.lane;
         let Some(state) = self.lanes.get_mut(&lane) else { return false };
-        // The lane stops counting the delivery as admitted, and inserts it among its waiting ones in the order of their IDs.
         state.requeue(id.0);
 
         if state.paused_until.is_none_or(|paused| paused < until) {

@@ -12,7 +12,8 @@ use foldhash::fast::FixedState;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::store::SessionStart;
 
-/// Limits the set to about 2 MiB. Once it is full, every key counts as repeated, which only causes duplicates.
+/// Limits the memory of the set. Once it is full, every key counts as repeated, which only causes
+/// duplicates.
 const MAX_KEYS: usize = 200_000;
 
 /// The hashes of the repeated ordering keys. An event without a key (`None`) has no order, and is never repeated.
@@ -33,7 +34,7 @@ impl RepeatedKeys {
         }
     }
 
-    /// Records that `key` is repeated. The sabotage `SuppressPerEvent` records nothing, so the key's later events stay suppressed.
+    /// Records that `key` is repeated.
     pub(super) fn insert(&mut self, key: Option<u64>) {
         if self.0.len() < MAX_KEYS
             && !sabotage::active(Fault::SuppressPerEvent)

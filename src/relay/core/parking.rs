@@ -1,24 +1,17 @@
-//! Moves events between the sinks, the waiting [queues](super::queues) and the store.
+//! Moves events between the sinks, the [queues](super::queues) and the store.
 //!
-//! The core calls the [`Parker`] with the sinks' outcomes and the store's answers, and for a periodic *sweep*. The parker
-//! ensures that no event overtakes a waiting event of its key. This file decides which events wait and when they are stored.
+//! The core calls the [`Parker`] with the sinks' outcomes and the store's answers, and for a
+//! periodic *sweep*. The parker ensures that no event overtakes a waiting event of its key. This
+//! file decides which events wait and when they are stored. The folder adds these terms to [those
+//! of the core](crate::relay::core):
 //!
-//! - A *live* event comes straight from the source. Its `number` is its sequence number in the session.
-//! - A *queue* is the waiting events of one ordering key in one sink, and a key that has a queue is *blocked*.
-//! - A *group* is the blocked keys that wait for one destination for the same reason.
-//! - To *recall* or *evict* an event is to take it back from its sink before it is sent. It is recalled if its key or
-//!   destination is blocked, and evicted if its sink is unreachable or its circuit breaker is open.
-//! - The *replay* is the start of a session, during which the source redelivers events that are already stored.
-//! - A *copy* is a stored row of an event that also stays in memory, such as one that halts the relay. It lets an
-//!   operator list the event, and is deleted once the event is delivered.
-//! - A *barrier* is a position that must be durable on the standbys before a stored event may be confirmed.
-//! - A *request* asks to retry or skip parked events, or for a *refresh*, which only stores the held events and reads
-//!   a summary of the store. To *reconcile* is to update the queues to match that summary.
-//! - In a *total outage*, no destination accepts events. The *allowance* is how many bytes may be parked meanwhile.
-//! - A *catch-up* is the delivery of parked events after their destination has recovered.
-//!
-//! The [`Context`] has the rest of the core's state. Its `acks` track which numbers are settled, and its `pipeline` has the
-//! routes, sinks and limits. `cx.shutdown.is_connected()` says whether the session still has its source.
+//! - An operator's *request* asks to retry or skip parked events, or for a *refresh*, which only
+//!   stores the held events and reads a summary of the store. To *reconcile* is to update the
+//!   queues to match that summary.
+//! - A *rejection record*, of the type [`Refusal`], sums up all failed attempts of one event. Its
+//!   field `letter` is set while the event awaits delivery to a dead-letter destination.
+//! - The *replay*, a *copy* and a *deferred* key are explained in [queues](super::queues), and a
+//!   *barrier* in [ack](super::ack).
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -94,12 +87,9 @@ pub(super) struct Parker {
     may_retry: bool,
     /// Whether an operator has asked to skip events in this session.
     ///
-    /// After a backfill, the slot can stream events that the backfill has already settled. `intake` sometimes sends such an event again,
-    /// so that its key ends on its newest event. That could deliver an event which the operator has skipped. If this flag is set,
-    /// `intake` therefore leaves the event to a new session, which reads from the store which events were skipped.
+    /// Intake must then not repeat a backfilled event, which may be among them.
     has_skipped: bool,
-    /// The schema and name of each table that may have unread rows which are older than its parked events. Those events
-    /// are not retried in this session, because they would overtake the rows.
+    /// The schema and name of each table whose keys are deferred.
     deferred_tables: HashSet<(String, String)>,
     outage: OutageState,
     drop_log: LogLimit,
@@ -123,7 +113,6 @@ impl Parker {
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
         let window = &cx.pipeline.limits;
-        // This limits the memory of the parked events that are loaded from the store for a retry.
         let capacity = LoadCapacity::for_window(window.window_events, window.window_bytes);
         let mut parker = Self {
             queues: Queues::new(limits, capacity, cx.now.instant),
@@ -211,7 +200,6 @@ impl Parker {
                 || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
     }
 
-    /// Samples how fast parked events are being delivered, for the status.
     pub(super) fn observe_catch_up(&mut self, now: Instant) {
         self.queues.observe_catch_up(now);
     }
@@ -229,7 +217,6 @@ impl Parker {
         place: Place,
         id: &[u8],
     ) -> bool {
-        // `on_event` returns a barrier only if the event is among those that are already stored.
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.acks.add_barrier(number, barrier);
         cx.acks.settle(number);
@@ -274,7 +261,7 @@ impl Parker {
 
         let id = event.queue();
         let RoutedEvent { event: row, destination, .. } = &event.event;
-        // The journal keeps a sample of recent events for the web UI. This event has not failed, so it shows no error.
+        // The event has not failed, so the journal shows no error.
         let no_reason = "";
         cx.pipeline.journal.sample_event(
             row,
@@ -305,7 +292,8 @@ impl Parker {
             }
             // The source is not waiting for a stored event. A test can crash the process here, before the row is removed.
             Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieWhileDraining),
-            // Resent events and the lookahead's probes have no sequence number, so no confirmation waits for them.
+            // Resent events and lookahead probes have no sequence number, so no confirmation waits
+            // for them.
             Origin::Resent(_) | Origin::Probe => {}
         }
         // The event was part of a retry, whose success may allow further ones.
@@ -330,7 +318,7 @@ impl Parker {
         for (origin, place) in outcomes.settled.drain(..) {
             self.settle(cx, origin, place);
         }
-        // Several rejections in a row block a destination. A delivery resets that count.
+        // A delivery resets its destination's count of consecutive rejections.
         for destination in outcomes.accepting_destinations.drain(..) {
             self.queues.groups.clear_rejections(&destination);
         }
@@ -397,9 +385,8 @@ impl Parker {
     /// Settles the events that the store has written, and starts the next write. They may be confirmed only once the
     /// write's barrier is durable.
     fn on_parked(&mut self, cx: &mut Context<'_>, outcome: &ParkOutcome) {
-        // The `missing` events are those that the store could not take. They stay unsettled.
+        // The `missing` events, which the store could not take, stay unsettled.
         let (settled, bytes) = self.queues.on_written(&outcome.missing, cx.now.instant);
-        // Subtract the write from the allowance.
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
         if let Some(first) = settled.iter().min()
             && let Some(barrier) = outcome.barrier
@@ -443,8 +430,8 @@ impl Parker {
 
     /// Decides which held events to store now.
     fn flush_mode(&self, cx: &Context<'_>) -> Flush {
-        // An *exhausted* source reads nothing more until all its events are settled, as at the end of a backfill. If some
-        // of them are being evicted from an unreachable sink, the usual delay before parking would only stall the source.
+        // If an exhausted source's events are being evicted from an unreachable sink, the usual
+        // delay before parking would only stall the source.
         let is_source_waiting = self.outage.is_source_exhausted
             && cx.pipeline.dispatch.sinks().any(SinkDispatcher::is_evicting);
         if cx.shutdown.is_stopping() {
@@ -463,7 +450,6 @@ impl Parker {
         if !self.may_write() {
             return;
         }
-        // During a total outage, only this many bytes may be parked for unavailable destinations.
         let allowance_bytes = self.outage_allowance(cx);
         let events = self.queues.begin_write(flush, allowance_bytes, cx.now.instant);
         if !events.is_empty() {
@@ -479,8 +465,8 @@ impl Parker {
         if self.may_write()
             && let Some(places) = self.queues.begin_removal()
         {
-            // `letter` is set if the event must still be sent to a dead-letter destination. The store then moves it to a
-            // queue of its own, of which the parker learns only by reading the store again.
+            // The store moves a dead letter that must still be sent to a queue of its own, of which
+            // the parker learns only by reading the store again.
             if self.new_dead_letters.iter().any(|(_, rejection)| rejection.letter.is_some()) {
                 self.must_reconcile = true;
             }

@@ -17,7 +17,8 @@ use crate::relay::parked::ParkedTotals;
 use crate::relay::report::journal::Journal;
 use crate::routing::Router;
 
-/// [`Pipeline::held_window`] gets a quarter of the window's size, in addition to the window itself.
+/// [`Pipeline::held_window`] has the window's size divided by this, in addition to the window
+/// itself.
 const HELD_WINDOW_DIVISOR: usize = 4;
 
 #[derive(Debug)]
@@ -42,8 +43,7 @@ pub struct Pipeline {
     /// A separate memory budget for held events. An event shares its read buffer with many others, so a held one is copied
     /// out while this budget has room, and the buffer can then be freed.
     pub(super) held_window: Window,
-    /// The keys whose duplicates must be sent. After a backfill, the stream can deliver the same events again, and the core normally omits
-    /// them. But once it has sent an older event of a key from the stream, it repeats the newer ones too, so that the key ends on its newest.
+    /// The keys whose backfilled events must be [sent a second time](super::overlap).
     pub(super) repeated_keys: RepeatedKeys,
     window: Window,
 }

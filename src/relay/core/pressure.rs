@@ -1,8 +1,9 @@
 //! Decides when events are parked during an outage, so that the source can release its log, which is PostgreSQL's WAL.
 //!
-//! Events for an unavailable destination normally stay in the WAL. *Pressure* begins once such an event has waited for a while
-//! and the slot's lag exceeds `wal_budget`. Parking writes to the same database, so the bytes that it adds, its *cost*, have
-//! a *cap*: a tenth of the WAL that parking would release. The *allowance* is the unused part of that cap.
+//! Events for an unavailable destination normally stay in the WAL. *Pressure* begins once such an
+//! event has waited for a while and the slot's lag exceeds `wal_budget`. Parking writes to the same
+//! database, so the bytes that it adds, its *cost*, have a *cap*: a fraction of the WAL that
+//! parking would release. The parking allowance is the unused part of that cap.
 //!
 //! If the server limits the age of its log, a long outage starts the pressure too, whatever the lag.
 //!
@@ -12,8 +13,7 @@
 //!   └──────────── the event is settled ──────────────┴────── the destination recovers ──────┘
 //! ```
 //!
-//! The core's `parking` module updates this state on every tick. It outlives a session. A [`RetainedLog`] gives the end of
-//! the log and the budget. The *lookahead* reads past a full window during an outage, to find a healthy destination.
+//! The core's `parking` module updates this state on every tick. The state outlives a session.
 
 use std::time::Duration;
 
@@ -155,7 +155,6 @@ impl WalPressure {
 
         let lag = log.end.distance_from(confirmed);
         let outage_duration = known_outage.max(now - *since);
-        // Tests can shorten the wait with `max_wait`. The sabotage below keeps the pressure from ever beginning.
         let has_waited = outage_duration >= MIN_OUTAGE_DURATION.min(sabotage::max_wait());
         let is_overdue = log.max_outage.is_some_and(|limit| outage_duration >= limit);
         if (lag > log.budget || is_overdue)

@@ -1,10 +1,28 @@
-//! Tracks each *blocked* ordering key, whose events wait because the first of them cannot be delivered yet.
+//! Tracks each blocked key, whose events wait because the first of them cannot be delivered yet.
 //!
-//! A key's queue has *stored* events, followed by events that are *held* in memory. No held event is sent until the stored
+//! A key's queue has stored events, followed by held ones. No held event is sent until the stored
 //! ones are delivered and removed: a crash would otherwise send an old event after a newer one.
 //!
-//! Keys that wait for one destination for the same reason, their *cause*, form a *group*. A *retry* is one attempt to deliver
-//! a key's held events, or one *page* of its stored events, which is first *loaded* from the store.
+//! This folder adds these terms to [those of the core](crate::relay::core):
+//!
+//! - A *load* is the store job that reads pages, and a *removal* is the one that deletes delivered
+//!   rows. Loaded events share a memory limit, the *capacity*, of which each takes its *cost* in
+//!   bytes.
+//! - While a group is *failing*, it retries only one or a few keys after each backoff. Each is a
+//!   *group probe*, here simply called a probe, and tests the destination for all keys. Once a
+//!   retry succeeds, the group has *recovered*, and its keys take *turns* of one page each.
+//! - A key is *untried* if it has had no failed attempt since its last delivery. Only a key that
+//!   has failed itself has a backoff of its own.
+//! - A key is *deferred* if its table may have unread rows that are older than its stored events.
+//!   This session does not retry those events, because they would overtake the rows.
+//! - An *unrouted* event is one for which routing has failed. It waits in a separate queue of its
+//!   key, which has no sink.
+//! - A *copy* is the stored row of an event that also stays in memory, such as a halting one. It
+//!   lets an operator list the event.
+//! - The *replay* is the start of a session, while the source redelivers events that are already
+//!   stored.
+//! - In a *schema wait*, an event that matches no loaded schema waits for newer ones from the
+//!   registry.
 //!
 //! Each blocked key has one of these states. Unless it is being retried, it is also on a list, where it waits for its next step:
 //!
@@ -36,7 +54,7 @@
 //! | `pause` | Tracks the paused sinks, whose keys are not retried |
 //! | `reconcile` | Updates the keys to match what the store contains |
 //! | `schema_wait` | Releases the keys that wait for schemas to be reloaded from the registry |
-//! | `catch_up` | Measures a *catch-up*, the delivery of stored events after their destination has recovered |
+//! | `catch_up` | Measures a catch-up |
 //! | `catch_up_limit` | Limits how far newer events may fill the store during a catch-up |
 //! | `report` | Describes the waiting events for the status |
 //! | `next_retry` | Estimates when a key is retried, for operators |
@@ -77,7 +95,6 @@ use self::catch_up::CatchUpObserver;
 use self::copies::StoredCopy;
 use self::groups::FailureGroups;
 pub use self::report::HeldFor;
-// `waiting_behind_failure` builds the failure that is shown for an event that only waits behind a rejected one.
 pub use self::groups::{Cause, GroupId, waiting_behind_failure};
 pub use self::held::HeldEvent;
 use self::held::HeldEvents;
@@ -88,11 +105,8 @@ use self::replay::Replay;
 use self::retries::Retries;
 pub use self::retries::RetryId;
 use self::schedule::KeyRetryBudgets;
-// A *probe* is a retry that tests whether a failing destination has recovered.
 pub use self::schedule::MAX_PROBES_PER_SINK;
-// This is the error code of an event that waits for its schema to be reloaded.
 pub use self::schema_wait::SCHEMA_REFRESH;
-// `Flush` selects which held events to write to the store.
 pub use self::writes::Flush;
 use self::writes::StoreWrites;
 use crate::outbox::Place;
@@ -101,14 +115,13 @@ use crate::routing::{Destination, SinkIndex};
 
 #[derive(Debug, Default)]
 pub struct Queues {
-    /// The state of each blocked key. A [`QueueId`] identifies one ordering key in one sink.
+    /// The state of each blocked key.
     keys: HashMap<QueueId, BlockedKey, FixedState>,
     /// The held events of each queue that has any. A dead letter waits here for its write without an entry in `keys`,
     /// because it blocks nothing.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
-    /// The stored rows of events that also stay in memory, by sequence number. An event that halts the relay, for example,
-    /// is not parked, but is copied to the store so that an operator can list it.
+    /// The copies of events in memory, by sequence number.
     copies: HashMap<u64, StoredCopy, FixedState>,
     /// The keys in [`KeyState::Due`], in the order in which to retry them.
     due: VecDeque<QueueId>,
@@ -118,11 +131,9 @@ pub struct Queues {
     /// must then be read again. That read makes every key that is being retried stale, because it can compare only the number of such a
     /// key's stored events, which may match even though the events differ.
     pub has_uncertain_change: bool,
-    /// The retries that are running.
     retries: Retries,
     /// Limits the rate at which failing keys are retried.
     budgets: KeyRetryBudgets,
-    /// Limits the memory of loaded events.
     capacity: LoadCapacity,
     /// A counter by which the groups whose destination has recovered take turns. Whenever such a group loads a page, the counter
     /// increases, and the group remembers its value. The group with the lowest value has waited longest, and loads next.
@@ -136,12 +147,9 @@ pub struct Queues {
     pub groups: FailureGroups,
     /// Tracks how full the store is, and which write is pending.
     pub store: StoreWrites,
-    /// Recognizes the stored events that the source redelivers at the start of a session.
     pub replay: Replay,
-    /// Measures how fast stored events are delivered after a recovery, for the status.
     pub catch_up: CatchUpObserver,
-    /// The keys whose table may have unread rows that are older than their stored events. Those events are not retried in
-    /// this session, because they would overtake the rows.
+    /// The deferred keys.
     pub deferred: HashSet<QueueId, FixedState>,
 }
 
@@ -238,7 +246,7 @@ impl Queues {
         self.held.entry(id).or_default().insert(event);
     }
 
-    /// Converts a time to the compact form that each key's backoff stores: tenths of a second since the session began.
+    /// Converts a time to the compact form that each key's backoff stores.
     fn ticks(&self, now: Instant) -> backoff::Ticks {
         ticks(now - self.started_at.unwrap_or(now))
     }

@@ -49,7 +49,6 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(is_enabled: bool, start: Position, now: Instant) -> Self {
-        // `by` and `reason` say who decided against a delivery and why, so they are empty for acknowledged events.
         let delivery =
             Disposition::new(FinalOutcome::Delivered, /* by */ None, /* reason */ None);
         Self {
@@ -92,8 +91,6 @@ impl Recorder {
             disposition.cluster = cluster.cloned();
         }
 
-        // A receipt includes the row's creation time, to tell rows with the same ID apart. `receipt_time` reads it from the
-        // timestamp column that was chosen for that purpose.
         let created = created.or_else(|| event.event.receipt_time());
         let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
         self.pending.add_event(identity, disposition, acknowledged_at, record);
@@ -131,7 +128,6 @@ impl Recorder {
         // `Remove` deletes parked events that have been delivered. Their receipts must be written first, or a crash between
         // the two jobs would leave an event with neither a parked row nor a receipt.
         let mut first_removal = jobs.iter().position(|job| matches!(job, StoreJob::Remove(..)));
-        // This sabotage ignores the removal, so that it can run before the receipts are written.
         if first_removal.is_some() && sabotage::active(Fault::RemoveBeforeReceipt) {
             first_removal = None;
         }
@@ -159,7 +155,6 @@ impl Recorder {
                 None => self.recorded = settled,
             }
         }
-        // This sabotage confirms the settled events without waiting for their receipts to be stored.
         if sabotage::active(Fault::ConfirmBeforeReceipt) { settled } else { self.recorded }
     }
 
@@ -196,8 +191,7 @@ impl Recorder {
         id: &str,
         includes: impl Fn(&str, &str) -> bool,
     ) -> usize {
-        // A batch identifies each event by a `ReceiptKey`, a digest of its ID and creation time. A key without a creation
-        // time matches every receipt with that ID.
+        // A `ReceiptKey` without a creation time matches every receipt with that ID.
         let wanted = ReceiptKey::new(id.as_bytes(), /* created */ None);
         let batches = self.unrecorded();
         let batches = batches.filter(|it| includes(&it.schema, &it.table));

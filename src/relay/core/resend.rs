@@ -1,16 +1,8 @@
-//! Executes the resender's orders in the core, between *live* events, which are those that come from the source.
+//! Executes the resender's orders in the core, between live events.
 //!
-//! The *resender* is the backend's task that reads the rows of a resend. It first has the core *watch* some ordering
-//! keys, and then submits their old events in pages. The live events of a watched key are *noted*: their IDs are kept, so
-//! that the resender can repeat them after the old ones, and the key's newest event arrives last. Once few remain to be
-//! repeated, the key's further live events are briefly held back, so that the resender can catch up.
-//!
-//! Each resent event has a *ticket*, the number under which its outcome is reported. A failure *pauses* its key: the
-//! key's later resent events are withheld until the resender resumes it. [`super::resending`] holds all this state.
-//!
-//! `cx` is the core's shared state, in which `resending.reporter` sends the outcomes to the resender. The [`Parker`] manages
-//! held and parked events. Its `release_live` resumes the delivery of the live events that a watch has held back.
-//! The module [`resent`] turns what happens to a resent event into its outcome.
+//! The resender first has the core [watch](super::resending) some ordering keys, and then submits
+//! their old events in pages. A failure [pauses](super::resending) the key of its event. The module
+//! [`resent`] turns what happens to a resent event into its outcome.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -33,16 +25,14 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
     }
     match order {
         ResendOrder::Watch(WatchRequest { keys, incomplete, reports, reply }) => {
-            // The reply lists the keys that have held or parked events, so that the resend leaves them out. A key that only
-            // waits for an outage to end is not listed.
+            // The reply lists the keys that have held or parked events, so that the resend leaves
+            // them out.
             let omitted = parker.keys_to_omit(cx);
             let parked = keys.iter().copied().filter(|key| omitted.contains(key)).collect();
 
-            // `incomplete` pairs each incomplete key with a destination that lacks its newest event. The reporter announces
-            // on the channel `reports` when a live event of the key reaches that destination.
             cx.resending.reporter.watch(&keys, incomplete, reports);
-            // Resent events of the previous watch are now obsolete. `recall_blocked` takes those that are still unsent back
-            // from the sinks' queues.
+            // Resent events of the previous watch are now obsolete, so recall those that are
+            // unsent.
             if cx.resending.reporter.in_flight() > 0 {
                 parker.recall_blocked(cx);
             }
@@ -96,8 +86,8 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
 
     // The arms that do not return yield the details of a rejection.
     let (rejection, failure, destination) = match cx.pipeline.router.route(event, &transaction) {
-        // `into_resent` adds a header with the time of the resend request, and applies the operator's redirect, if any. It
-        // returns `None` if the redirect names the wrong kind of destination for the sink.
+        // The result is `None` if the operator's redirect names the wrong kind of destination for
+        // the sink.
         Routed::Deliver(event) => {
             match event.into_resent(&page.requested_at, page.redirect_to.as_ref()) {
                 // The resender has given up on this event or its key. It submits the event only to learn which destination
@@ -130,7 +120,6 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
                 }
             }
         }
-        // A route drops the event, or no route matches it. The receipt names that route, if any, and needs no further reason.
         Routed::Dropped(event, route) => {
             cx.receipts
                 .add_discarded(&event, cx.now, || dropped_by(Some(route), /* reason */ None));
@@ -142,8 +131,8 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
             });
             discarded()
         }
-        // `provisional` is set if the event violates the loaded schemas, but a newer version in the registry could accept it.
-        // Unless the schemas were checked after this session began (`opened_at`), `request_refresh` asks for a reload. The
+        // A newer schema version in the registry could accept this event. Unless the schemas were
+        // checked after this session began (`opened_at`), `request_refresh` asks for a reload. The
         // attempt then fails without a final rejection, so that the resender retries the event.
         Routed::Undeliverable(event)
             if event
@@ -151,8 +140,8 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
                 .as_ref()
                 .is_some_and(|verdict| verdict.request_refresh(parker.opened_at)) =>
         {
-            // No destination was tried, so none is named, and there is no time at which it was known to work (`healthy_at`).
-            // `is_blocked` would mean that the event waits behind held or parked events.
+            // No destination was tried, so none is named, and there is no time at which it was
+            // known to work (`healthy_at`).
             let attempt =
                 FailedAttempt { failure: event.reason, healthy_at: None, is_blocked: false };
             let result = ResendResult::Failed(attempt);
@@ -178,9 +167,8 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
     };
 
     let result = ResendResult::Rejected(rejection, failure);
-    // If a receiver discards duplicates, the key pauses until the resender has stored this rejection. Otherwise a restart could send
-    // the event again, this time successfully. The receiver would discard the repeats of the key's later events, and be left with this
-    // older one as the last. An omitted event needs no pause, because the resender has already given up on it.
+    // As in `resent::report_undelivered`, a rejection pauses the key if a receiver discards
+    // duplicates. An omitted event needs no pause, because the resender has already given up on it.
     // The event may have no sink, so all sinks are considered.
     let any_sink = None;
     let pauses_key = !is_omitted && resent::may_deduplicate(cx, any_sink);
@@ -193,7 +181,6 @@ fn route_and_send(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, even
 
 /// Queues a routed event for its sink, or reports that its destination is blocked or that its key must wait.
 fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unsettled) {
-    // A group consists of the held and parked events that wait for the same cause.
     let groups = &parker.queues().groups;
     let routed = &event.event;
     if let Some(group) = groups.group_blocking_destination(routed.sink, &routed.destination)

@@ -1,9 +1,11 @@
-//! Tracks the *live* events, which come from the source, that an ordering key receives while it is being resent.
+//! Tracks the live events that an ordering key receives while it is being resent.
 //!
-//! A resent key must end on its newest event. The *resender*, the backend's task that reads the old rows, therefore has
-//! the core *watch* the key. Its live events are delivered as usual, but also *noted*: their IDs are kept, so that the
-//! resender can send them again after the old events. A busy key would never end that way, so once few noted events
-//! remain, its new live events are briefly *held* here. The caller must send the held events that a method returns.
+//! A resent key must end on its newest event. The resender therefore has the core *watch* the key,
+//! as one of a set that is also called a watch. The key's live events are delivered as usual, but
+//! also *noted*: their IDs are kept, so that the resender can send them again after the old events.
+//! A busy key would never end that way, so once few noted events remain, its new live events are
+//! briefly *held back* here, which is unrelated to the held events of parking. The caller must send
+//! the events that a method returns.
 //!
 //! | State of a key | Its live events | The state ends when |
 //! |---|---|---|
@@ -11,8 +13,8 @@
 //! | Watched | Are noted and sent | `end_key` finds few noted events, or the key is unwatched |
 //! | Holding | Are held | `end_key` finds no noted events, or the hold is released or times out |
 //!
-//! A key is given as the `u64` hash of the ordering key. An [`Unsettled`] is a routed event. Its `origin` has either a live
-//! event's number in commit order, or a resent event's *ticket*, under which the submodule `reporter` reports its outcome.
+//! A key is given as its `u64` hash. A failure *pauses* the key: its later resent events are
+//! withheld until the resender resumes it, which keeps their order.
 
 mod reporter;
 
@@ -71,7 +73,6 @@ impl Resending {
     /// Polled and backfilled rows are ignored, because they are visible already. Their transaction ID may also come from a
     /// column that was written on another server, so that a wait for it would never end.
     pub fn on_transaction(&mut self, xid: u32, read_from: ReadFrom) {
-        // The sabotage `AwaitPolledXids` remembers those transactions too, so that a resend may wait forever.
         if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
             return;
         }
@@ -162,7 +163,6 @@ impl Resending {
 
         let noted = std::mem::take(&mut watched.noted);
         self.noted_count -= noted.len();
-        // The sabotage `EndStale` ends the key without resending its noted events.
         if noted.is_empty() || sabotage::active(Fault::EndStale) {
             return (Some(Vec::new()), self.release_key(Some(key)));
         }

@@ -1,14 +1,10 @@
-//! Turns what happens to a resent event in the core into an outcome for the *resender*, the backend's task that runs
-//! the resend. A resent event is never parked, because the resender retries it from the table.
+//! Turns what happens to a resent event in the core into an outcome for the resender. A resent
+//! event is never parked, because the resender retries it from the table.
 //!
-//! A *ticket* identifies one attempt to resend an event. An outcome can *pause* the event's ordering key, whose later
-//! resent events are then withheld until the resender resumes it. A failed attempt carries `healthy_at`, the last time
-//! at which the destination was known to work, so that the resender can tell a failing key from an outage.
-//! The attempt's `is_blocked` is set if the event was never sent, because its key has held or parked events.
-//!
-//! `cx` is the core's shared state, in which `resending.reporter` sends the outcomes to the resender. The [`Parker`] manages
-//! held and parked events. An [`Unsettled`] wraps a routed event, its field `event`, with its place. An [`Origin`] says where an event
-//! came from, and has a ticket only if it is resent.
+//! An outcome can [pause the event's key](super::resending). A failed attempt carries `healthy_at`,
+//! the last time at which the destination was known to work, so that the resender can tell a
+//! failing key from an outage. The attempt's `is_blocked` is set if the event was never sent,
+//! because its key has held or parked events.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -20,9 +16,9 @@ use crate::relay::resend::{
 };
 use crate::routing::{Destination, RouteIndex, SinkIndex};
 
-/// Reports a broker's acknowledgement to the resender. For a resent event, that is its outcome. For a *live* event, which
-/// came from the source, it shows that the destination has a newer event of the key than the resent ones. `key` is the
-/// hash of the event's ordering key.
+/// Reports a broker's acknowledgement to the resender. For a resent event, that is its outcome. For
+/// a live event, it shows that the destination has a newer event of the key than the resent ones.
+/// `key` is the hash of the event's ordering key.
 pub(super) fn on_ack(
     cx: &mut Context<'_>,
     origin: Origin,
@@ -117,8 +113,8 @@ pub(super) fn classify_rejection(
     }
 }
 
-/// Whether the receivers behind `sink` may discard an event that they have seen before, as those of the HTTP and NATS
-/// sinks do. With `None`, returns whether that is true of any sink.
+/// Whether the receivers behind `sink` may discard an event that they have seen before. With
+/// `None`, returns whether that is true of any sink.
 pub(super) fn may_deduplicate(cx: &Context<'_>, sink: Option<SinkIndex>) -> bool {
     cx.pipeline.dispatch.sinks().any(|dispatcher| {
         sink.is_none_or(|sink| sink == dispatcher.index) && dispatcher.sink.deduplicates()
@@ -135,7 +131,6 @@ pub(super) fn report_undelivered(
     let Unsettled { event, place, .. } = event;
     let outcome = ResendOutcome {
         destination: Some(event.destination.name().into_owned()),
-        // `in_doubt` has the events that the sink has transmitted without learning the outcome.
         may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).in_doubt.contains(*place),
         // Every result but a final rejection pauses the key, because the event will be retried. A rejection pauses it only if
         // the receiver discards duplicates, until the resender has stored the rejection. Otherwise a restart could send the

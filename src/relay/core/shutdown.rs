@@ -1,7 +1,5 @@
 //! Tracks for the core whether its session is running or draining, and decides when it ends.
 //!
-//! A *draining* session is about to end, and waits until a deadline for the events that it has already read.
-//!
 //! ```text
 //! running ── begin ──▶ draining ── drained, or deadline passed ──▶ ended
 //! ```

@@ -1,8 +1,5 @@
 //! Derives what the core publishes on each timer tick: the relay's *state*, such as streaming, blocked or halted, and the
 //! detailed *status* for `/status`. This module only reads the core's parts.
-//!
-//! A *halting* event is an undeliverable event that stays in memory instead of being parked, as the route setting
-//! `refused: halt` demands. It holds back the confirmed position.
 
 use tracing::debug;
 
@@ -24,10 +21,7 @@ use crate::routing::SinkIndex;
 
 /// The parts of the core that determine the status.
 pub(super) struct StatusView<'a> {
-    /// The state that the core's parts share. `acks` tracks which events are settled, and `shutdown` whether the session is
-    /// ending. `pipeline` has what outlives a session, such as the sinks and the window.
     pub(super) cx: &'a Context<'a>,
-    /// The owner of the held and parked events.
     pub(super) parker: &'a Parker,
     /// The source's latest report about itself: why the stream may miss new events (`gap`), what delays reading (`stall`),
     /// and why the stored state cannot be read or written (`state_error`).
@@ -74,12 +68,10 @@ impl StatusView<'_> {
 
     /// Collects every condition that halts or blocks delivery.
     fn stops(&self) -> Stops {
-        // A setback is a failure that ended an earlier session at some position in the stream. It may recur there, so the
-        // relay counts as halted until a session has read past that position.
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
         let Health { gap, stall, state_error, .. } = self.health;
-        // The stored state counts as lost, which halts the relay, if an error in accessing it stalls the source and is permanent. The
-        // class `Definite` means that retrying cannot help.
+        // The stored state counts as lost, which halts the relay, if an error in accessing it
+        // stalls the source and is permanent.
         let lost_state = state_error
             .as_ref()
             .filter(|error| stall.is_some() && error.class() == FailureClass::Definite);
@@ -129,8 +121,6 @@ impl StatusView<'_> {
             return;
         }
 
-        // If the relay has a single sink that could not connect at startup, this is the reason. It stands in for the sink's own
-        // state until the sink first reports one.
         let startup_failure = self.cx.pipeline.startup_failure.as_ref();
         let mut causes = Vec::new();
         for sink in dispatch.sinks() {
@@ -255,15 +245,12 @@ impl StatusView<'_> {
             return false;
         }
 
-        // This is set if the store of parked events is full, or its last write has failed.
         let write_failure = queues.write_failure();
         // While every sink is paused, the events are meant to wait in the source.
         if write_failure.is_none() && pipeline.dispatch.sinks().all(SinkDispatcher::is_paused) {
             return false;
         }
-        // In a total outage, events are parked only so that the slot can release WAL. Parking writes WAL itself, so the parked bytes
-        // are then capped at a fraction of the released WAL.
-        // `fits_cap` says that all events in memory can be parked within that cap.
+        // In a total outage, events are parked only under WAL pressure, and within its cap.
         let can_park = write_failure.is_none()
             && self.parker.has_store()
             && !queues.has_halting_events()

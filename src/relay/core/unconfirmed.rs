@@ -1,7 +1,7 @@
 //! Computes an upper bound on the age of the unconfirmed events, which a restart would read again.
 //!
-//! The core passes it to the sinks on each tick. The Kafka sink *retires* a topic that has been idle for a while, to free
-//! its resources. It uses this age to avoid retiring a topic whose events could still be redelivered.
+//! The core passes it to the sinks on each tick, so that they keep their state for a topic whose
+//! events could still be redelivered.
 //!
 //! Instead of a time for each event, this module keeps one *sample*: how far the stream had been read at some moment. Once that
 //! position is confirmed, it takes the next sample.

@@ -1,7 +1,5 @@
 //! Defines [`Unsettled`], a routed event that is queued for its sink or in flight. The core's parts pass it to each
 //! other, and its [`Origin`] tells them what to do with its outcome.
-//!
-//! A *retry* is one attempt to deliver several held or parked events of one ordering key, and has a [`RetryId`].
 
 use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
@@ -31,10 +29,10 @@ pub enum Origin {
     Held { number: u64, retry: RetryId },
     /// The event is parked, and was loaded from the store for a retry.
     Stored { retry: RetryId },
-    /// The event belongs to an operator's resend. The ticket is the number under which its outcome is reported.
+    /// The event belongs to an operator's resend.
     Resent(ResendTicket),
-    /// The event was read beyond a full window during an outage, and is sent only to test its destination. Its position is
-    /// never confirmed in this session, so the next session reads it again, whatever its outcome.
+    /// The event is a lookahead probe. Its position is never confirmed in this session, so the next
+    /// session reads it again, whatever its outcome.
     Probe,
 }
 

@@ -2,8 +2,6 @@
 //!
 //! A batch costs the broker far more than an event in it, and the events of a backlog are already late. They are therefore
 //! *released* to the sink together, once per `max_delay`. Other events are released at once. See also docs/internals/tuning.md.
-//!
-//! The sink's dispatcher keeps the events themselves.
 
 use std::time::Duration;
 

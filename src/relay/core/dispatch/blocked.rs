@@ -1,11 +1,10 @@
 //! Remembers which destinations a sink has reported as blocked, and whether it has reported itself as blocked.
 //!
-//! A sink may repeat such a report as often as it likes, because this module limits how often it is logged. The sink's
-//! dispatcher uses the list to find the events that must wait, and for the status. Failures of individual events are
-//! tracked by parking instead.
+//! A sink may repeat such a report as often as it likes, because this module limits how often it is
+//! logged. Failures of individual events are tracked by parking instead.
 //!
-//! Here, a destination is *blocked* if it accepts no events, whether or not an operator has to act. It is also *unavailable* if
-//! the cause is an outage, an overload or a timeout, rather than a rejection such as a missing permission.
+//! A blocked destination may or may not need an operator. It is also *unavailable* if the cause is
+//! an outage, an overload or a timeout, rather than a rejection such as a missing permission.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -138,7 +137,6 @@ mod tests {
     #[test]
     fn a_destination_alone_does_not_block_the_sink() {
         let mut blocked = BlockedDestinations::new("tasks".to_owned());
-        // A fixable failure is one that an operator must fix.
         add(&mut blocked, Some("a"), Failure::fixable("not allowed"));
         assert!(blocked.sink_failure().is_none() && blocked.has_destinations());
         assert_eq!(blocked.reason("a").as_deref(), Some("not allowed"));

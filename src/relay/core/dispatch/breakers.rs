@@ -12,9 +12,9 @@
 //! of one bad key or destination therefore cannot open a breaker that would stop the others. The keys of one batch count as one,
 //! because a single event may have made it fail. Each of the others counts once it has also failed alone.
 //!
-//! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking) regularly removes the
-//! queued events whose breaker is open, and retries them later. Any event that is sent meanwhile serves as a test: if it
-//! is acknowledged, the breaker is removed.
+//! An open breaker does not itself prevent sending. Instead, [parking](crate::relay::core::parking)
+//! evicts the queued events. Any event that is sent meanwhile is a test event: if it is
+//! acknowledged, the breaker is removed.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasher as _;
@@ -94,8 +94,9 @@ enum BreakerState {
 }
 
 impl Breakers {
-    /// `concurrency` is the sink's limit on requests in flight, if it has one. A limit below 3 reduces the failure threshold
-    /// to 2. Such a sink cannot have three requests time out together, so it would take long to count three failures.
+    /// `concurrency` is the sink's limit on requests in flight, if it has one. A limit below
+    /// [`FAILURE_THRESHOLD`] reduces the threshold. Such a sink cannot have that many requests time
+    /// out together, so it would take long to count the failures.
     pub(super) fn new(name: String, concurrency: Option<usize>) -> Self {
         Self {
             sink_name: name,
@@ -305,8 +306,8 @@ impl Breakers {
         self.acknowledged_at
     }
 
-    /// The last time at which the event's destination is presumed to have worked, which is when the sink last acknowledged
-    /// anything. A resend uses it to tell a failing key from an outage.
+    /// The last time at which the event's destination is presumed to have worked, which is when the
+    /// sink last acknowledged anything.
     ///
     /// Returns `None` if the breaker of the sink or the destination is open. Breakers of single partitions are not consulted.
     pub fn healthy_at(&self, event: &RoutedEvent) -> Option<Instant> {

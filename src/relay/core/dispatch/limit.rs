@@ -1,8 +1,8 @@
 //! Adapts a limit on requests to the receiver's capacity, by additive increase and multiplicative decrease.
 //!
-//! The dispatcher keeps one limit per sink with request slots, and one per destination. An overload halves the number of requests
-//! in flight, down to a floor. With a short round trip, even one request at a time can exceed the receiver's rate limit.
-//! At the floor, further overloads therefore add *spacing*, a minimum time between the starts of two requests.
+//! An overload halves the number of requests in flight, down to a floor. With a short round trip,
+//! even one request at a time can exceed the receiver's rate limit. At the floor, further overloads
+//! therefore add *spacing*, a minimum time between the starts of two requests.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const SPACING_DECAY_FACTOR: f64 = 0.975;
 /// This is added to the spacing before it is multiplied, and subtracted afterwards. Multiplication alone could neither
 /// raise a spacing of zero nor bring one back to zero.
 const SPACING_OFFSET: Duration = Duration::from_millis(5);
-/// Caps the spacing, so that a recovery is quick. About 150 successes bring this value back to zero, and their delays total less than 8 s.
+/// Caps the spacing, so that a recovery is quick.
 const MAX_SPACING: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]

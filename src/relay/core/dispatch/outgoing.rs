@@ -4,18 +4,8 @@
 //! push ─▶ lane (`order`) ─▶ adaptive batching (Kafka) or request slots (HTTP, NATS, SQS, SNS) ─▶ rate limit ─▶ sink
 //! ```
 //!
-//! An event that is queued here or in flight is a *delivery*. Within a lane, deliveries are sent in the order in which they
-//! were pushed. Parking takes unsent events back when they must wait, and later pushes them again as *retries*. A *probe*
-//! is an event that is sent to test whether a failing key or destination has recovered. An event is *in doubt* if it was
-//! transmitted and has no outcome, so that the broker may or may not have it.
-//!
-//! The sink *closes* a lane while it cannot send there, for example because the topic is blocked. A *request slot* is the
-//! capacity for one concurrent request. To *evict* events is to remove them from here, so that parking can hold them. To
-//! *withdraw* events is to make the sink's client give up those in flight. The sink then reports a *reset*, which puts
-//! every delivery in flight back into its lane.
-//!
-//! A *circuit breaker* opens when a destination, a Kafka partition or the whole sink keeps failing. `breakers.why_open` then returns
-//! that failure for the affected events. An [`Unsettled`] is a routed event together with its [`Origin`].
+//! Within a lane, deliveries are sent in the order in which they were pushed. Parking takes unsent
+//! events back when they must wait, and later pushes them again as retries.
 //!
 //! [`reports`] handles the sink's answers, and [`attempts`] counts them in the limits and breakers.
 //! [`pause`] keeps an operator's pause, and [`status`] describes the sink to operators.
@@ -75,7 +65,6 @@ pub struct SinkDispatcher {
     /// The rate limiter is delaying an event.
     is_rate_limited: bool,
     batching: Option<Batching>,
-    /// The destinations, or the whole sink, that the sink has reported as accepting no events.
     blocked: BlockedDestinations,
     /// An operator's pause, during which nothing is handed to the sink.
     pause: Option<ActivePause>,
@@ -84,7 +73,7 @@ pub struct SinkDispatcher {
     slots: Option<RequestSlots>,
     /// Limits how often events that keep failing are retried within their lane.
     retry_budget: RetryBudget,
-    /// Since when this sink's events have filled most of the window, if they do. The status uses it to report a slow sink.
+    /// Since when this sink's events have filled most of the window, if they do.
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) in_doubt: InDoubtEvents,
@@ -119,7 +108,6 @@ impl SinkDispatcher {
             blocked: BlockedDestinations::new(name.clone()),
             breakers: Breakers::new(name.clone(), slots.as_ref().map(RequestSlots::slot_count)),
             slots,
-            // The module `returned` has the retry policy for events that the sink hands back undelivered.
             retry_budget: returned::RETRY_BUDGET.scaled(sink.batch_size()),
             saturated_since: None,
             in_doubt: InDoubtEvents::default(),
@@ -259,8 +247,8 @@ impl SinkDispatcher {
         }
     }
 
-    /// If a retry is in flight to an unreachable broker, withdraws all events from the sink's client. They stay queued here.
-    /// Parking calls this when an operator wants to skip events, because it cannot take back a retry that is in flight.
+    /// If a retry is in flight to an unreachable broker, withdraws all events from the sink's
+    /// client. They stay queued here.
     pub fn withdraw_retries(&mut self) {
         if self.blocked.sink_failure().is_some()
             && self.order.is_any_in_flight(|event| event.origin.retry().is_some())
@@ -296,20 +284,19 @@ impl SinkDispatcher {
         self.order.is_any_in_flight(|unsettled| unsettled.event.destination == *destination)
     }
 
-    /// Whether the sink has a new or resent event whose destination is not blocked. Retries and probes do not count,
-    /// because they are likely to fail again.
+    /// Whether the sink has a new or resent event whose destination is not blocked. Retries and
+    /// lookahead probes do not count, because they are likely to fail again.
     pub fn has_deliverable_events(&self) -> bool {
         let is_deliverable = |unsettled: &Unsettled| {
             let destination = unsettled.event.destination.name();
-            // A `Live` event is a new one, directly from the source.
             matches!(unsettled.origin, Origin::Live { .. } | Origin::Resent { .. })
                 && self.blocked.reason(&destination).is_none()
         };
         !self.is_paused() && self.order.events().any(is_deliverable)
     }
 
-    /// Whether every queued or in-flight event has an open circuit breaker, for its destination or the whole sink. Such
-    /// events only serve as probes, so no acknowledgement is expected.
+    /// Whether every queued or in-flight event has an open circuit breaker, for its destination or
+    /// the whole sink. Such events only serve as test events, so no acknowledgement is expected.
     pub fn has_only_probes(&self) -> bool {
         let lane = None; // The breakers of single partitions are ignored.
         self.events().all(|event| self.breakers.why_open(event, lane).is_some())
@@ -373,12 +360,12 @@ impl SinkDispatcher {
         self.order.events().map(|it| &it.event)
     }
 
-    /// Lists where each delivery came from, such as the source, the store or a resend.
+    /// Lists the origin of each delivery.
     pub fn origins(&self) -> impl Iterator<Item = Origin> {
         self.order.events().map(|it| it.origin)
     }
 
-    /// How many of the deliveries are probes that the lookahead has read from beyond a full window during an outage.
+    /// How many of the deliveries are lookahead probes.
     pub fn lookahead_probe_count(&self) -> usize {
         self.origins().filter(|it| *it == Origin::Probe).count()
     }
@@ -386,7 +373,6 @@ impl SinkDispatcher {
     /// Whether an event is on its way to a dead-letter destination, and has not been parked in the store.
     pub fn has_unstored_dead_letters(&self) -> bool {
         self.order.events().any(|unsettled| {
-            // Events from the source, sent directly or after being held in memory, have a sequence number. Stored ones do not.
             let is_from_source = unsettled.origin.number().is_some();
             unsettled.event.route == RouteIndex::DEAD_LETTER && is_from_source
         })
@@ -427,8 +413,7 @@ impl SinkDispatcher {
             self.is_rate_limited = false;
         }
 
-        // `Pace::SlowStart` is normal operation. At the other pace, `OneByOne`, each lane sends one event at a time, so that the
-        // sink can find out which event the broker rejects. There is nothing to batch then, and `Urgent` turns off the delays.
+        // At the pace `OneByOne`, there is nothing to batch, and `Urgent` turns off the delays.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
         let batching_allows_sending = match &mut self.batching {
             Some(batching) => batching.release(load, now),
@@ -463,12 +448,13 @@ impl SinkDispatcher {
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.peek_ready() {
             let lane = None; // A sink with request slots has no partition breakers.
             let is_retry = origin.retry().is_some();
-            // An event's first retry joins an ordinary batch, because the few probes at any time would make nearly empty requests.
+            // An event's first retry joins an ordinary batch, because the few key probes at any
+            // time would make nearly empty requests.
             let joins_ordinary_batch = slots.batch_size() > 1
                 && !is_retry
                 && self.order.get(id).is_some_and(|delivery| delivery.failed_attempts == 1);
-            // A delivery is likely to fail if its key's last attempt has failed, or if it is a retry while its breaker is open. Such probes
-            // get only a share of the slots, so that they cannot crowd out the other events.
+            // Key probes, and retries whose breaker is open, are likely to fail. They get only a
+            // share of the slots, so that they cannot crowd out the other events.
             let is_probe = (self.breakers.has_key_failed(event) && !joins_ordinary_batch)
                 || (is_retry && self.breakers.why_open(event, lane).is_some());
             slots.push(id, &event.destination, is_probe);
@@ -478,7 +464,8 @@ impl SinkDispatcher {
         let mut must_end_batch = false;
         while slots.start_next(now, |id| self.enqueue(id, now)) {
             if self.sink.batch_size() > 1 {
-                // Each request is ended separately, or a probe could join a batch of healthy events and make them fail too.
+                // Each request is ended separately, or a key probe could join a batch of healthy
+                // events and make them fail too.
                 self.sink.end_batch();
             } else {
                 must_end_batch = true;

@@ -1,8 +1,8 @@
 //! Enforces `max_rate`, the limit on the events per second that a sink is handed.
 //!
-//! This is a token bucket, from which the sink's dispatcher takes one token per event. The bucket is small, so that events
-//! are sent evenly. Once it is empty, the relay waits until it is half full, so that it wakes about 40 times a second
-//! rather than for each event.
+//! This is a token bucket, from which the sink's dispatcher takes one token per event. The bucket
+//! is small, so that events are sent evenly. Once it is empty, the relay waits until it is half
+//! full, so that it does not wake for each event.
 
 use std::time::Duration;
 

@@ -12,16 +12,17 @@ use crate::primitives::failure::{Failure, FailureClass, FailureKind};
 use crate::relay::core::budget::RetryBudget;
 use crate::sink::NO_ROUTE;
 
-/// A warning is logged for an event's third failed attempt, and for no other. A problem that ends sooner, such as a briefly
-/// full queue, needs no operator.
+/// A warning is logged for this failed attempt of an event, and for no other. A problem that ends
+/// sooner, such as a briefly full queue, needs no operator.
 pub const LOGGED_ATTEMPT: u16 = 3;
 /// After this many failed attempts, any failure counts as persistent.
 const MAX_ATTEMPTS: u16 = 10;
 /// Replaces [`MAX_ATTEMPTS`] for a throttled batch. The relay keeps testing the quota, so some batches fail often by chance.
 pub(super) const MAX_ATTEMPTS_OVER_QUOTA: u16 = 20;
-/// A token bucket per sink, which gains one token per 100 ms and holds up to 100. It applies when the sink cannot tell
-/// whether the event or its destination is at fault. Each retry of such an event after the first takes a token. If
-/// there is none, the event goes to parking without using up its [`MAX_ATTEMPTS`].
+/// The token bucket for a sink that sends one event per request. A sink with batches scales its
+/// rate and size by the batch size. It applies when the sink cannot tell whether the event or its
+/// destination is at fault. Each retry of such an event after the first takes a token. If there is
+/// none, the event goes to parking without using up its [`MAX_ATTEMPTS`].
 pub(super) const RETRY_BUDGET: RetryBudget = RetryBudget::new(Duration::from_millis(100), 100);
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), longest: Duration::from_secs(2) };

@@ -1,14 +1,12 @@
 //! Shares a sink's request slots among its destinations, each within an [adaptive limit](super::limit).
 //!
-//! A *slot* is the capacity for one request in flight. The dispatcher of an HTTP, NATS, SQS or SNS sink queues each delivery here,
-//! asks which one to start next, and reports how its request ended. The destination with the fewest requests in flight
-//! goes first.
+//! The dispatcher queues each delivery here, asks which one to start next, and reports how its
+//! request ended. The destination with the fewest requests in flight goes first.
 //!
-//! The sink and each destination have a limit on requests in flight. An overload halves it, and successes raise it again.
-//! Once a limit is at its floor, further overloads add *spacing*, a growing delay between the starts of its requests.
+//! The sink and each destination have a limit on requests in flight.
 //!
-//! - A *probe* is a retry for a failing key. Probes have their own queue and half of each destination's limit, so that they
-//!   never crowd out first attempts.
+//! - A *probe* here is a key probe. Probes have their own queue and half of each destination's
+//!   limit, so that they never crowd out first attempts.
 //! - A request is *risky* if it is a probe, or is for a failing destination. Such requests get half of the sink's limit.
 //! - A destination is *unproven* until it has answered a request. If URL paths contain IDs, almost every event has a new,
 //!   unproven destination, so only the limit of the whole sink can adapt to an overload.
@@ -21,8 +19,6 @@
 //! For a sink that sends *batches*, a request takes as many deliveries from one queue as fit, and never waits for more. All limits
 //! still count requests, so even a limit of one allows a full batch.
 //! The receivers of such sinks have a *quota* on requests per second.
-//!
-//! The sabotage `FixedConcurrency` lets one destination use all slots, however its requests end.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

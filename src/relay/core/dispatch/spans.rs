@@ -1,7 +1,7 @@
 //! Records an OpenTelemetry span when a sink acknowledges or rejects an event.
 //!
-//! The span lasts from the event's commit to the sink's answer, and continues the trace in the event's `traceparent`
-//! header. An event without a valid header gets no span. The sink's dispatcher calls this module.
+//! The span lasts from the event's commit to the sink's answer, and continues the trace in the
+//! event's `traceparent` header. An event without a valid header gets no span.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ pub(super) struct SinkSpans {
     pub(super) queue: SpanQueue,
     /// The value of the `messaging.system` attribute, such as `kafka`.
     pub(super) system: &'static str,
-    /// For each route, by index, its destination template if that contains a key or an ID, as in `/orders/{id}`. Spans are
-    /// normally named after their destination. Such a route has countless destinations, so its spans are named after the
-    /// template instead.
+    /// For each route, by index, its destination template if that contains a key or an ID, as in
+    /// `/orders/{id}`. Such a route has countless destinations, so its spans are named after the
+    /// template.
     pub(super) templates: Vec<Option<Arc<str>>>,
 }
 

@@ -1,10 +1,6 @@
 //! The queue of one lane, and the limit on its events in flight.
 //!
 //! A delivery first *waits* in its lane. The parent module *admits* it when the lane has room, and it may then be sent.
-//!
-//! With *slow start*, which Kafka uses, a lane admits one delivery at a time until it has a recent acknowledgement. Kafka
-//! keeps an idempotent producer's records in order by their sequence numbers, but accepts any number from a producer that
-//! it does not know. If two events were in flight then, the second could be written although the first had failed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -33,8 +29,8 @@ pub(super) struct LaneState {
 impl LaneState {
     /// Whether one more delivery may be admitted.
     ///
-    /// `lane_limit` is the sink's permanent rule, and `pace` a temporary override. Despite its name, `Pace::SlowStart` only
-    /// means that there is no override. A sink sets `Pace::OneByOne` to find out which event the broker rejects.
+    /// `lane_limit` is the sink's permanent rule, and `pace` a temporary override. Despite its
+    /// name, `Pace::SlowStart` only means that there is no override.
     pub(super) fn has_room(&self, pace: Pace, lane_limit: LaneLimit, now: Instant) -> bool {
         let has_recent_ack =
             || self.last_ack.is_some_and(|ack| now.duration_since(ack) < SLOW_START_AFTER_IDLE);

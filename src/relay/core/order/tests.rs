@@ -1,14 +1,7 @@
 //! Tests that a sink's delivery queue keeps each lane in order, with examples and with generated histories.
 //!
-//! A *delivery* is an event in the queue. It waits in its lane, becomes *ready* when the lane has room, and is in flight
-//! once it is sent. `settle` removes it. A lane is *closed* while the sink cannot send there.
-//!
-//! With *slow start*, which Kafka uses, a lane has one event in flight until its first acknowledgement, and then any number.
-//! Other sinks have a *fixed* limit per lane, and *return* a failed delivery. `requeue` puts that delivery back, and
-//! pauses its lane until the given time. `next_due` is the end of the earliest pause.
-//!
-//! In a *reset*, the sink drops all deliveries in flight. `reset` queues them again, and returns their number. Its `Pace`
-//! says how the lanes continue: `SlowStart` selects their usual limit, even a fixed one, and `OneByOne` a limit of one.
+//! `reset` returns the number of deliveries that were in flight, and `next_due` is the end of the
+//! earliest pause of a lane.
 //!
 //! The events are numbers. Most tests push them from 0 upwards, so that each equals its delivery ID.
 //!

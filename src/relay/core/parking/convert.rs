@@ -1,13 +1,7 @@
 //! Converts between the forms of an event that parking handles, and builds the records of its failures.
 //!
-//! An event is [`Unsettled`] while it is queued for a sink or in flight, a [`HeldEvent`] while it waits in memory, and a
-//! [`ParkedEvent`] in the store. Its `number` is its sequence number in the session. A *cause* describes one failure, and a
-//! *rejection record*, a [`Refusal`], sums up all failed attempts of one event. An event is *in doubt* if a broker may have it
-//! without having acknowledged it, which an operator who skips it needs to know. A *queue* is the waiting events of one
-//! ordering key and sink. The context `cx` gives access to the current time, the router and the sinks.
-//!
-//! A dead letter may still have to be sent to a dead-letter destination. Until then, the field `letter` of its
-//! rejection record says where it goes and why.
+//! An event is [`Unsettled`] while it is queued for a sink or in flight, a [`HeldEvent`] while it
+//! waits in memory, and a [`ParkedEvent`] in the store.
 
 use std::time::Duration;
 
@@ -64,7 +58,6 @@ pub(super) fn row_to_held_event(
     place: Place,
     reservation: &WindowReservation,
 ) -> HeldEvent {
-    // The source omits a value that is too large to read.
     let is_partial = row.tuple.values().any(|value| matches!(value, Value::Omitted(_)));
     let (event, reservation) = match cx.pipeline.held_window.try_reserve(row.tuple.size()) {
         Some(own_reservation) => (row.deep_copy(), own_reservation),
@@ -169,14 +162,10 @@ pub(super) fn to_stored_queue(cx: &Context<'_>, summary: ParkedQueueSummary) -> 
         None => (waiting_behind_failure(), cx.now.wall),
     };
     let cause = Cause { sink, destination, failure, event_id: id, since, age };
-    // `first` is the place of the queue's first event. It identifies the queue if there is no ordering key.
     StoredQueue { id: QueueId::new(sink, key, first), first, event_count: events as u32, cause }
 }
 
-/// Returns the ordering key that stands for all keys of this event's table, or of its prefix if it is a logical message.
-///
-/// An event whose own key is unknown waits under this key, and so blocks all later events of the table or prefix. That happens to
-/// a logical message with unreadable content, and to a row whose columns are uncertain after a migration.
+/// Returns the table-wide key of this event's table, or of its prefix if it is a logical message.
 pub(in crate::relay::core) fn table_wide_key(event: &RoutedEvent) -> u64 {
     let shape = &event.event.shape;
     ordering_hash(&shape.schema, &shape.table, /* parts */ &[])
@@ -201,7 +190,7 @@ pub(super) fn failure_cause(cx: &Context<'_>, event: &RoutedEvent, failure: Fail
         failure,
         event_id: String::from_utf8_lossy(&event.id).into_owned(),
         since: cx.now.wall,
-        // `age` is how long this very event has been failing. The caller sets it if the event was attempted.
+        // The caller sets `age` if the event was attempted.
         age: None,
     }
 }

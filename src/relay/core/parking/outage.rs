@@ -1,12 +1,8 @@
-//! Recognizes a total outage, in which no destination accepts events, and suspends parking while it lasts.
+//! Recognizes a total outage, and suspends parking while it lasts.
 //!
-//! Parking lets the events for healthy destinations pass those for a failing one. A total outage has no healthy
-//! destination, so the events stay in the source until the [WAL budget](crate::relay::core::pressure) is exceeded.
-//! Meanwhile the [`lookahead`](crate::relay::core::lookahead) reads past the full window, and sends a few events as
-//! *probes* to find a healthy destination.
-//!
-//! The [`Parker`] is the part of the core that holds and parks events. Its [`Context`] has the current time and the
-//! *pipeline*: the state that outlives a session, such as the sinks' dispatchers.
+//! Parking lets the events for healthy destinations pass those for a failing one. A total outage
+//! has no healthy destination, so the events stay in the source until the [WAL
+//! budget](crate::relay::core::pressure) is exceeded.
 
 use std::time::Duration;
 
@@ -26,12 +22,14 @@ pub(super) struct OutageState {
     /// Whether there was an outage at the last call of [`Parker::track_outage`].
     is_active: bool,
     grace_period_ends_at: Option<Instant>,
-    /// Whether the held events keep the relay from reading any further event that could serve as a probe. Either they take the memory
-    /// that the lookahead needs, or the source waits for them to settle. The held events are then parked despite the outage.
+    /// Whether the held events keep the relay from reading any further event that could serve as a
+    /// lookahead probe. Either they take the memory that the lookahead needs, or the source waits
+    /// for them to settle. The held events are then parked despite the outage.
     is_starved: bool,
-    /// Whether the source is *exhausted*: it reads nothing more until all its events are settled, as at the end of a backfill.
+    /// Whether the source is exhausted.
     pub(super) is_source_exhausted: bool,
-    /// The probes that failed because of their destination. They stay here until the lookahead takes them for a retry.
+    /// The lookahead probes that failed because of their destination. They stay here until the
+    /// lookahead takes them for a retry.
     pub(super) rejected_probes: Vec<Unsettled>,
 }
 
@@ -41,16 +39,17 @@ impl Parker {
         cx.pipeline.dispatch.sinks().all(|sink| self.why_unavailable(cx, sink).is_some())
     }
 
-    /// Why a sink accepts no events, or `None` if it is presumed to work because it is neither unreachable nor stalled.
-    /// A sink is *stalled* if it has acknowledged nothing for a while, and one of its destinations has failed in that time.
+    /// Why a sink accepts no events, or `None` if no such reason is known.
+    ///
+    /// A sink is presumed to work if it is reachable, and its circuit breakers do not count it as
+    /// stalled. The exception is a relay that still has a `startup_failure`, which is then
+    /// returned.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
         sink: &'a SinkDispatcher,
     ) -> Option<&'a Failure> {
         if !sink.is_unreachable() && !sink.breakers.is_stalled(cx.now.instant) {
-            // `startup_failure` is normally `None`. It is set if the relay's only sink could not connect at startup, and
-            // has not reported itself as reachable or unreachable yet.
             return cx.pipeline.startup_failure.as_ref();
         }
         // Prefer the sink's own report. Otherwise, search the failures of the events that wait for this sink for one that
@@ -87,7 +86,6 @@ impl Parker {
         self.outage.is_active = is_outage;
         if was_outage && !is_outage {
             self.outage.grace_period_ends_at = Some(cx.now.instant + RECOVERY_GRACE_PERIOD);
-            // Waiting keys are grouped by their failure, and each group has a backoff. End all of those backoffs.
             self.queues.groups.retry_now(cx.now.instant, |_| true);
         }
     }
@@ -102,8 +100,7 @@ impl Parker {
         let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))
             && !self.outage.is_starved
             && !self.has_skip_request();
-        // While parking is suspended, events are parked only to let the slot release WAL. `pressure.allowance` is the number of bytes
-        // permitted for that purpose, which is 0 until the slot retains more than the WAL budget.
+        // While parking is suspended, events are parked only under WAL pressure.
         if is_suspended { cx.pipeline.pressure.allowance } else { u64::MAX }
     }
 }

@@ -1,8 +1,7 @@
 //! Applies an operator's pauses to the sinks, and moves the events of paused sinks out of the other sinks' way.
 //!
-//! A paused sink counts as unreachable, so the rules of an [outage](super::outage) decide whether its events may be parked. To
-//! *evict* an event is to take it back from its sink before it is sent, so that the [`Parker`] can hold and park it. To *withdraw*
-//! an event is to take it back from the sink's client when it is already in flight, so the broker may still have received it.
+//! A paused sink counts as unreachable, so the rules of an [outage](super::outage) decide whether
+//! its events may be parked.
 
 use super::Parker;
 use super::rejection::FailureOrigin;

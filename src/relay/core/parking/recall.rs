@@ -1,14 +1,7 @@
 //! Takes unsent events back from the sinks, so that they neither overtake a failed event nor fill the window.
 //!
-//! An event is *recalled* if its key or destination is blocked, and *evicted* if its sink is unreachable or its circuit
-//! breaker is open. Either way, it then waits in memory or in the store. The parker does this after rejections, and
-//! periodically. A few retried events stay queued as *test events*, to show when their destination has recovered. There is
-//! *WAL pressure* when waiting events must be parked because the slot's lag exceeds its budget.
-//!
-//! The *parker* is the part of the core that holds and parks events. An event's `origin` says where it came from: directly
-//! from the source (`Live`), from memory or the store for a retry (`Held`, `Stored`), or from a resend, which knows it by a
-//! *ticket*. A `Probe` comes from the lookahead, which reads past a full window to find a healthy destination during a
-//! *total outage*, when no sink accepts events. A *group* is the keys that wait for one destination for the same reason.
+//! The parker recalls and evicts events after rejections, and periodically. A few retried events
+//! stay queued as test events, to show when their destination has recovered.
 
 use super::Parker;
 use super::rejection::FailureOrigin;
@@ -24,7 +17,6 @@ impl Parker {
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             let queues = &self.queues;
-            // The reporter tracks the events that an operator's resend has handed to the sinks.
             let resend = &cx.resending.reporter;
             // Skip the scan of the sink's events if none of them could have a reason to wait.
             if queues.is_empty() && !sink.has_blocked_destinations() && resend.in_flight() == 0 {
@@ -32,7 +24,6 @@ impl Parker {
             }
 
             let must_wait = |unsettled: &Unsettled| {
-                // `queues` tracks the waiting events of each key and sink. It demands a recall if an earlier event of this key has failed.
                 if queues.must_recall(unsettled.queue(), unsettled.origin, unsettled.place) {
                     return true;
                 }
@@ -62,8 +53,8 @@ impl Parker {
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
             // The resend is told that its event was not sent.
             Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
-            // Dropping a probe loses nothing. A session never confirms what its lookahead has read, so the source will
-            // deliver the event again after the session is reopened.
+            // Dropping a lookahead probe loses nothing. A session never confirms what its lookahead
+            // has read, so the source will deliver the event again after the session is reopened.
             Origin::Probe => {}
         }
     }
@@ -77,8 +68,6 @@ impl Parker {
             return;
         }
 
-        // The source is *exhausted* if it has read all that it may, and continues only once those events are settled. `is_half_full`
-        // says that half of the window is in use, so that reading would soon stop too.
         let holds_up_source =
             has_wal_pressure || self.outage.is_source_exhausted || self.is_half_full(cx);
         let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
@@ -110,23 +99,20 @@ impl Parker {
             let crowds_window = is_full && sink.unsettled_count() > total / 4;
             let can_park = self.has_store() && !self.queues.store.is_full();
             if (has_wal_pressure || crowds_window) && can_park {
-                // `sink` is the core's dispatcher, and `sink.sink` is the broker's client. A partition is stalled if its acknowledgements
-                // are overdue.
+                // `sink.sink` is the broker's client.
                 sink.sink.withdraw_stalled();
             }
 
-            // A sink is *saturated* if it has most of the events in a half-full window. If that lasts, the status reports it as slow.
             let is_saturated = is_half_full && sink.unsettled_count() > total / 2;
             sink.set_saturated(is_saturated, cx.now.instant);
 
-            // `advance` opens the breakers, and returns the destinations that may be retried.
             for name in sink.breakers.advance(cx.now.instant) {
                 self.retry_destination(cx, index, &name);
             }
         }
     }
 
-    /// Evicts the unsent events of open breakers, to free the window. A few retried events stay queued as test events.
+    /// Evicts the unsent events of open breakers, to free the window.
     pub(super) fn evict_from_open_breakers(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
             if !cx.may_send() || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open() {
@@ -140,8 +126,8 @@ impl Parker {
             // A stop, and an operator's request such as `parked skip`, wait until all running retries have ended. A test event is such
             // a retry and would delay them, so no test event stays queued then.
             let may_test = cx.shutdown.is_running() && !self.has_request();
-            // Despite its name, `MAX_PROBES_PER_SINK` limits test events. They may also take at most a quarter of the window, but a
-            // single test event is always allowed.
+            // Test events may take at most a quarter of the window, but a single one is always
+            // allowed.
             let mut test_events_left =
                 MAX_PROBES_PER_SINK.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {

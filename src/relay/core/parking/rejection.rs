@@ -1,7 +1,6 @@
 //! Applies a route's `refused` policy to an event that a sink rejected or that cannot be routed.
 //!
-//! The [`Parker`] is the part of the core that holds, parks and retries events. For every failed event,
-//! [`Parker::apply_policy`] chooses one of four results:
+//! For every failed event, [`Parker::apply_policy`] chooses one of four results:
 //!
 //! | Result | The event | Later events of its key |
 //! |---|---|---|
@@ -10,14 +9,7 @@
 //! | `Dead` | Goes to the dead-letter destination, or else is stored as dead | Continue |
 //! | `None` | Is discarded | Continue |
 //!
-//! A *cause* describes one failure, and a *rejection record* sums up all failed attempts of one event. An event has a sequence
-//! `number` if the confirmed position waits for it: if it is *live*, that is, straight from the source, or held in memory.
-//! A rejection record has the type [`Refusal`], and its `letter` is set while the event awaits delivery as a dead letter.
-//!
-//! A *queue* is the waiting events of one key in one sink, and a `RetryId` identifies one attempt to send them again.
-//! An event is *invalid* if it is itself at fault, rather than its destination. An event that matches no loaded schema first
-//! waits for a *schema refresh*, because the registry may have a newer version. The `journal` is the relay's history in
-//! memory, for the web UI, and a [`Disposition`] is what a receipt records: the outcome, who decided it, and why.
+//! An event that matches no loaded schema first [waits for a schema refresh](super::schema_wait).
 
 use std::time::Duration;
 
@@ -91,7 +83,7 @@ impl Parker {
             }
             return;
         }
-        // The policy does not apply to a resent event. The resend, which knows it by its ticket, handles the failure.
+        // The policy does not apply to a resent event. The resender handles the failure.
         if let Origin::Resent(ticket) = unsettled.origin {
             return resent::on_failure(cx, ticket, &unsettled, failure);
         }
@@ -188,7 +180,7 @@ impl Parker {
     /// it at its original destination, which may already have the later events of its key.
     fn send_dead_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
         if let Some(number) = letter.origin.number() {
-            // An event in memory can also have a copy in the store, for operators to list. That copy is now out of date.
+            // The event's copy in the store, if it has one, is now out of date.
             self.queues.invalidate_stored_copy(number);
             // The dead letter counts as live, because it no longer belongs to any retry of its key.
             return cx.send(
@@ -199,7 +191,6 @@ impl Parker {
         // The next store job that deletes delivered rows also records the new dead letters. For its key, the event is done.
         self.new_dead_letters.push((letter.place, rejection));
         self.queues.on_settled(letter.origin, letter.place);
-        // Make the parker look for retries to start, because this change may allow one.
         self.may_retry = true;
     }
 

@@ -1,18 +1,14 @@
 //! Serves operator requests about parked events, one at a time.
 //!
-//! A *retry* sends the selected events without waiting for their backoff, and a *skip* gives them up for good. A *refresh*
-//! selects nothing, and only brings the store and the memory up to date with each other. Each has three phases:
+//! A request can *retry* the selected events, which sends them without waiting for their backoff,
+//! or *skip* them permanently. A refresh selects nothing. Each request has three phases:
 //!
 //! 1. The held events are *flushed* to the store, so that the request finds them.
 //! 2. The request is *submitted*. The store applies it, and answers with a summary of its content.
-//! 3. The queues in memory are *reconciled*, that is, updated to match that content, and the operator gets a reply.
+//! 3. The queues in memory are reconciled with that content, and the operator gets a reply.
 //!
-//! The parker also requests a refresh itself when its queues may be out of date. A skipped event is *in doubt* if a broker
-//! may have received it anyway, and the reply counts those events.
-//!
-//! The [`Parker`] is the part of the core that holds, parks and retries events. To *recall* an event is to take it back
-//! from its sink before it is sent. A *queue* is the waiting events of one key in one sink. An event's `number` is its
-//! sequence number in the session, by which `cx.acks` settles it. Only events from the source have one.
+//! The parker also requests a refresh itself when its queues may be out of date. The reply to a
+//! skip counts the events that are in doubt.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -66,7 +62,6 @@ impl Parker {
     }
 
     /// Starts a request, or replies at once if it needs no store job or there is no store.
-    /// `self.storage` says whether the backend has a usable store, and if not, why.
     pub(in crate::relay::core) fn on_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -78,15 +73,13 @@ impl Parker {
         } else if let Storage::Ephemeral(failure) | Storage::Unavailable(failure) = &self.storage {
             effects.reply = Some(Err(failure.clone()));
         } else if request == ParkedRequest::Resend {
-            // The operator has already stored the resend. The request only tells the background job to look for it now.
+            // The operator has already stored the resend. The request only tells the resender to
+            // look for it now.
             effects.wake_resender = true;
             effects.reply = Some(Ok(ParkedAnswer::default()));
         } else {
             self.request = Some(ActiveRequest::new(request, cx.now.instant));
             if self.has_skip_request() {
-                // The slot can stream an event that a backfill has already settled, and `intake` sometimes sends it again to keep its key
-                // in order. That could deliver a skipped event. With this flag, `intake` leaves such events to a new session instead,
-                // which reads from the store which events were skipped.
                 self.has_skipped = true;
             }
             self.advance_request(cx);
@@ -114,8 +107,7 @@ impl Parker {
         }
     }
 
-    /// Whether the queues may no longer match the store. The parker sets `must_reconcile` after it has turned stored events
-    /// into dead letters, and the queues themselves track missing rows and failed requests.
+    /// Whether the queues may no longer match the store.
     fn is_stale(&self) -> bool {
         self.must_reconcile || self.queues.needs_reconciliation()
     }
@@ -138,8 +130,6 @@ impl Parker {
         if self.has_skip_request() {
             cx.pipeline.dispatch.sinks_mut().for_each(SinkDispatcher::withdraw_retries);
         }
-        // Bring the store up to date: recall the events that follow a rejected one or whose destination is blocked, write all held
-        // events, and delete the rows of delivered ones.
         self.recall_blocked(cx);
         self.write_held(cx, Flush::ForRequest);
         self.remove_delivered();
@@ -181,7 +171,6 @@ impl Parker {
             match request {
                 ParkedRequest::Retry(_) => self.complete_retry(cx, &affected, content),
                 ParkedRequest::Skip { filter, reason, by } => {
-                    // Each skipped event that was held in memory gets a receipt with the operator's name and reason.
                     let skipped = Disposition::new(
                         FinalOutcome::Skipped,
                         Some(by.clone()),
@@ -313,17 +302,13 @@ impl Parker {
     ) -> Vec<Place> {
         self.must_reconcile = false;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
-        // `content.kept` lists the stored events that the source may still redeliver. `replay` recognizes them, so that they
-        // are not sent or stored twice. A recognized event may be confirmed once `content.barrier` is durable. If the store gives no
-        // barrier, position zero takes its place, so that there is no wait.
+        // If the store gives no barrier, position zero takes its place, so that there is no wait.
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
 
         let to_queue = |summary: ParkedQueueSummary| {
             let table = (summary.schema.clone(), summary.table.clone());
             let queue = convert::to_stored_queue(cx, summary);
-            // A table is *deferred* if it may have unread rows that are older than its parked events. This session does not
-            // retry those events, because they would overtake the rows.
             if self.deferred_tables.contains(&table) {
                 self.queues.deferred.insert(queue.id);
             }
@@ -337,11 +322,9 @@ impl Parker {
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 cx.acks.settle(event.number);
-                // A held event can have a copy in the store for operators to list, which is normally deleted when the event is
-                // settled. That row now records the skip, so it must stay.
+                // A held event's copy is normally deleted when the event is settled. That row now
+                // records the skip, so it must stay.
                 self.queues.keep_stored_row(event.number);
-                // `complete_skip` looks up the events in doubt by their place, but polling and backfills give a row a new place whenever
-                // they read it again. If this event is in doubt, record that under its current place too.
                 convert::update_in_doubt_place(cx, &event);
                 unstored.push(event.place);
             }

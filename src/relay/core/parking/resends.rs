@@ -2,10 +2,6 @@
 //!
 //! A resent event never overtakes the waiting events of its key. If those need an operator, the resend omits the key. After an
 //! outage, however, every active key can have parked events, and the relay delivers them without help.
-//!
-//! A *group* is the blocked keys that wait for one destination for the same reason, which is its *cause*. A *catch-up* is the
-//! delivery of a group's parked events after its destination has recovered, during which its keys take turns.
-//! A *queue* holds the waiting events of one key at one sink.
 
 use std::collections::HashSet;
 
@@ -45,8 +41,7 @@ fn is_blocked_by_outage(
     group: GroupId,
     is_down: impl Fn(&Cause) -> bool,
 ) -> bool {
-    // A key is *deferred* if a read of its table may yet find rows that precede its parked events. It is not retried in
-    // this session, even if its destination recovers.
+    // A deferred key is not retried in this session, even if its destination recovers.
     if queues.deferred.contains(&queue) {
         return false;
     }
@@ -61,8 +56,9 @@ fn is_blocked_by_outage(
     if is_untried || queues.groups.is_catching_up(group) {
         return true;
     }
-    // An outage means that the receiver is unavailable for all keys. The failure's *scope* normally says so, by blaming the destination or
-    // the sink. If the scope is unknown, as for a webhook's 503, a single key may be failing, so the destination must also be down.
+    // An outage means that the receiver is unavailable for all keys. The failure's scope normally
+    // says so, by blaming the destination or the sink. If the scope is unknown, as for a webhook's
+    // 503, a single key may be failing, so the destination must also be down.
     let affects_all_keys = cause.failure.scope() != FailureScope::Unknown || is_down(cause);
     cause.failure.is_unavailability() && affects_all_keys
 }

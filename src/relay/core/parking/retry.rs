@@ -1,16 +1,11 @@
 //! Retries waiting events, from memory and from the store, with the current routes.
 //!
-//! The [queues](crate::relay::core::queues) choose which keys to retry, and this module routes and sends their events. A key's
-//! stored events go first, one *page* at a time. Its held events follow once the stored ones are delivered and removed.
-//! Every event of a retry is reported back to the queues as settled, rejected or *recalled*, which means that it was not sent.
+//! The [queues](crate::relay::core::queues) choose which keys to retry, and this module routes and
+//! sends their events. A key's stored events go first, one page at a time. Its held events follow
+//! once the stored ones are delivered and removed. Every event of a retry is reported back to the
+//! queues as settled, rejected or recalled.
 //!
 //! The routes may have changed since an event failed, so it may now be dropped, or belong to another sink's queue.
-//!
-//! The [`Parker`] is the part of the core that holds, parks and retries events. A *queue* is the waiting events of one key in
-//! one sink. A *group* is the keys that wait for the same failure, which is its *cause*. A [`Refusal`] records an event's
-//! failed attempts, and a held event's `number` is its sequence number, by which `cx.acks` settles it.
-//! A [`RetryId`] identifies one attempt to send a key's waiting events. An operator's *request* asks, for example, to retry or skip
-//! parked events.
 
 use tracing::warn;
 
@@ -29,7 +24,6 @@ use crate::routing::{RouteIndex, Routed, Undeliverable};
 impl Parker {
     /// Starts the retries that are due. Held events are sent at once, and stored ones are first requested from the store.
     pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
-        // The flag is set whenever something changes that may allow a retry.
         let may_retry = std::mem::take(&mut self.may_retry);
         if !may_retry || !cx.shutdown.is_running() {
             return;
@@ -123,8 +117,7 @@ impl Parker {
                 }
                 Routed::Undeliverable(event) => {
                     self.queues.on_recalled(origin, place);
-                    // A held event can have a copy in the store, for operators to list. Mark the copy as outdated, because it lacks the
-                    // new routing error.
+                    // The event's copy in the store, if it has one, lacks the new routing error.
                     self.queues.invalidate_stored_copy(number);
                     let held = convert::row_to_held_event(
                         cx,
@@ -206,7 +199,7 @@ impl Parker {
         row: &OutboxEvent,
         route: Option<RouteIndex>,
     ) {
-        // The receipt names the route or setting that dropped the event. A deliberate drop has no error code.
+        // A deliberate drop has no error code.
         let error_code = None;
         cx.receipts.add_discarded(row, cx.now, || dropped_by(route, error_code));
         let metrics = &cx.pipeline.metrics;
@@ -215,7 +208,6 @@ impl Parker {
             Some(_) => (&metrics.events_dropped, "its route"),
         };
         counter.inc();
-        // The warning is rate-limited, and `suppressed` counts those that were left out.
         if let Some(suppressed) = self.drop_log.admit(cx.now.instant) {
             warn!(
                 event = event_id,

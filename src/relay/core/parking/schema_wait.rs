@@ -1,11 +1,11 @@
 //! Makes an event that matches no loaded schema wait until the schemas are refreshed from the registry.
 //!
-//! The application may have registered a new version moments ago, so the event must not be dropped or dead-lettered on the
-//! strength of outdated ones. The [`Parker`], which holds and retries blocked events, calls [`request_refresh`] before it
-//! applies a route's rejection policy.
+//! The application may have registered a new version moments ago, so the event must not be dropped
+//! or dead-lettered on the strength of outdated ones. The [`Parker`] calls [`request_refresh`]
+//! before it applies a route's rejection policy.
 //!
-//! The event blocks its key like a rejected one, but is not reported, counted or stored, unless the wait is unusually long.
-//! A [`Cause`] records why a key is blocked.
+//! The event blocks its key like a rejected one, but is not reported, counted or stored, unless the
+//! wait is unusually long.
 
 use std::time::Duration;
 
@@ -33,10 +33,10 @@ pub(super) fn request_refresh(
     read_at: Instant,
     earlier: Option<&Refusal>,
 ) -> Option<Cause> {
-    // The router calls its rejection `provisional` if newer schemas could make the event deliverable. Any other rejection is final.
+    // Only a provisional rejection can change with newer schemas.
     let provisional_verdict = event.provisional.as_ref()?;
     let must_wait = provisional_verdict.request_refresh(read_at);
-    // An event that was rejected with the same error before has already had its refresh. The sabotage makes no event wait for one.
+    // An event that was rejected with the same error before has already had its refresh.
     let error_code = event.code;
     let has_waited =
         earlier.is_some_and(|rejection| rejection.failure.error_code() == Some(error_code));
@@ -56,7 +56,7 @@ pub(super) fn request_refresh(
         .fix("no action is needed: the relay decides once the registry answers"),
         event_id: event.id.clone(),
         since: cx.now.wall,
-        // `age` is how long the event has been failing, which determines its key's backoff. This event has not been sent at all.
+        // The event has not been sent, so it has not begun to fail.
         age: None,
     })
 }
@@ -73,7 +73,6 @@ impl Parker {
         let updates = cx.pipeline.router.take_schema_updates();
         let now = cx.now.instant;
         if updates.has_new_version() {
-            // A group has the keys that wait for the same cause.
             self.queues.retry_groups(|cause| {
                 let is_schema_error =
                     cause.failure.error_code().is_some_and(|code| SCHEMA_CODES.contains(&code));
@@ -84,8 +83,8 @@ impl Parker {
 
         if updates.has_finished_refresh || now >= self.schemas_retried_at + RETRY_INTERVAL {
             self.schemas_retried_at = now;
-            // `end_schema_waits` unblocks the waiting keys, and returns each of their events with the ID of its retry. The event is
-            // routed again, and starts another wait if its own refresh has not finished yet.
+            // Each event is routed again, and starts another wait if its own refresh has not
+            // finished yet.
             for (retry, event) in self.queues.end_schema_waits() {
                 self.retry_held(cx, retry, event);
             }

@@ -1,10 +1,7 @@
 //! Gathers the facts from which [`pressure`](crate::relay::core::pressure) decides whether to park events during an outage.
 //!
-//! There is *WAL pressure* when an event for an unavailable destination has made the slot's lag exceed `wal_budget`. On each
-//! tick, this module reports the oldest unsettled event, and the *demand*: what would have to be parked to release the WAL,
-//! and how much room the store has.
-//!
-//! [`Parker`] is the part of the core that manages held and parked events. [`Context`] is the state that all parts share.
+//! On each tick, this module reports the oldest unsettled event, and the *demand*: what would have
+//! to be parked to release the WAL, and how much room the store has.
 
 use super::{Parker, convert};
 use crate::relay::core::context::Context;
@@ -33,7 +30,6 @@ impl Parker {
             has_delivered_since && !self.is_unavailable(cx, sink, &event.destination)
         });
 
-        // `log` has the end of the WAL and the budget. `observe_oldest` starts the pressure when it is due.
         if let Some(log) = log {
             pressure.observe_oldest(
                 self.oldest_event(cx),
@@ -41,7 +37,7 @@ impl Parker {
                 cx.acks.confirmed(),
                 cx.now.instant,
             );
-            // The demand is needed only during an outage. From it, `update` computes the *allowance*: the bytes that may be parked.
+            // The demand is needed only during an outage.
             let demand = pressure.has_outage().then(|| self.demand(cx, log));
             pressure.update(log, demand);
         } else {
@@ -72,8 +68,8 @@ impl Parker {
             Some((sink, held.id.clone(), held.destination.clone()))
         })?;
 
-        // Estimate how long the destination has been unavailable. Waiting keys are grouped by their failure, or *cause*, so
-        // take the age of the oldest cause that says "unavailable". If no key waits yet, the age is zero.
+        // Estimate how long the destination has been unavailable, from the oldest cause that says
+        // so. If no key waits yet, the age is zero.
         let unavailable_for = self.is_unavailable(cx, sink, &destination).then(|| {
             let causes = self.queues.groups.failing_causes(sink.index);
             let outages = causes.filter(|cause| {
@@ -90,7 +86,7 @@ impl Parker {
             cx.pipeline.dispatch.sinks().flat_map(SinkDispatcher::events).map(|it| &it.event);
         let events = self.queues.held_events().map(|it| &it.event).chain(with_sinks);
         let lacks_store = !self.has_store() || self.queues.write_failure().is_some();
-        // An obstacle is a reason why parking cannot release the WAL. An event that halts the relay stays unsettled regardless.
+        // Parking cannot release the WAL behind a halting event, which stays unsettled regardless.
         let obstacle = if self.queues.has_halting_events() {
             Some(BudgetState::Halted)
         } else if lacks_store {

@@ -1,10 +1,8 @@
 //! Computes the backoff of each blocked key, and orders the keys of a group for their retries.
 //!
-//! A *group* is the keys that wait for one destination for the same reason. A key in it has either *failed* itself, or is
-//! *untried*: it has had no failed attempt since its last delivery. A failed key has a *level* from 1 up, and each level
-//! doubles the delay. The [scheduler](super::schedule) pops the keys that it retries, and supplies `due_time`, which looks up
-//! the end of a key's backoff.
-//! A [`QueueId`] identifies one key.
+//! A key that has failed itself has a *level* from 1 up, and each level doubles the delay. The
+//! [scheduler](super::schedule) pops the keys that it retries, and supplies `due_time`, which looks
+//! up the end of a key's backoff.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +10,7 @@ use std::time::Duration;
 use super::QueueId;
 use crate::primitives::backoff::BackoffPolicy;
 
-/// The highest level, at which the delay has doubled five times.
+/// The highest level, from which the delay no longer doubles.
 const MAX_LEVEL: u8 = 6;
 
 /// Tenths of a second since the session began. An `Instant` per key would take four times the memory.
@@ -92,9 +90,9 @@ impl WaitingKeys {
 
     /// Removes the next key regardless of its backoff, preferably an untried one.
     ///
-    /// `is_probe` says that the group's destination is still failing, and that the key will test whether it has recovered.
-    /// The choice then alternates between the oldest and the newest untried key, so that a healthy key is found even
-    /// behind many failing ones.
+    /// `is_probe` says that the key is wanted for a group probe. The choice then alternates between
+    /// the oldest and the newest untried key, so that a healthy key is found even behind many
+    /// failing ones.
     pub(super) fn pop(
         &mut self,
         is_probe: bool,

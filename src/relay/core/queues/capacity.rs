@@ -1,29 +1,29 @@
-//! Limits the memory of *loaded* events: parked events that were read from the store, and are queued for a sink or in flight.
+//! Limits the memory of loaded events, which were read from the store and are queued for a sink or
+//! in flight.
 //!
-//! A *group* is the keys that wait for one destination for the same reason. It has *recovered* once that destination accepts events
-//! again, and a *catch-up* then delivers its parked events. A *page* is consecutive events of one key, and a *load* is one query for pages.
-//!
-//! The *capacity* is the memory for all loaded events, and a group's *room* is how much more of it that group may take. The
-//! [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another.
+//! A group's *room* is how much more of the capacity that group may take. The
+//! [scheduler](super::schedule) asks how large a page may be, and whether a group has room for
+//! another.
 //!
 //! A group may take only as much as it leaves free. With 16 MiB, the first group stops at 8 MiB and a second one at 4 MiB, so
 //! a slow destination cannot keep one that recovers later from loading its events.
 
-/// One load can return up to 4 MiB, however little was planned, if its events are larger than expected. The capacity is
-/// several times that, so that such a load still leaves room for other groups.
+/// One load can return megabytes, however little was planned, if its events are larger than
+/// expected. The capacity is several times the size of such a load, so that it still leaves room
+/// for other groups.
 const MIN_CAPACITY_BYTES: usize = 16 << 20;
 /// The capacity allows this many small events even if the window is tiny, because each load costs a query.
 const MIN_CAPACITY_EVENTS: usize = 2000;
 /// An event counts as at most the capacity divided by this, so that a huge one does not stop all other groups.
 const MAX_EVENT_COST_DIVISOR: usize = 8;
-/// A group's room is divided among at most this many keys, because smaller pages would be inefficient to read. If there are
-/// more keys than the room has pages for, they *take turns*.
+/// A group's room is divided among at most this many keys, because smaller pages would be
+/// inefficient to read. If there are more keys than the room has pages for, they take turns.
 const MAX_SHARING_KEYS: usize = 400;
 /// If a group's keys take turns, it delays its next load until its room exceeds the capacity divided by this. One query then
 /// reads many pages, instead of one whenever a page's memory becomes free.
 const REFILL_DIVISOR: usize = 16;
 
-/// How much may be loaded. An event's *cost* is the bytes that it is charged, which is normally its size. Each costs at least
+/// How much may be loaded. An event's cost is normally its size. Each costs at least
 /// `min_event_cost`, so the limit on bytes also limits the number of events.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadCapacity {

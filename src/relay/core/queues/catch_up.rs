@@ -1,9 +1,7 @@
-//! Observes a *catch-up*: the delivery of parked events whose destination accepts events again.
+//! Observes a catch-up.
 //!
-//! It estimates when the catch-up will end, and notices when the store holds it up. It only serves the
-//! [status](super::report), and never affects delivery.
-//!
-//! During a catch-up, the store alternates between *loads*, which read parked events, and *removals*, which delete delivered ones.
+//! This module estimates when the catch-up will end, and notices when the store holds it up. It
+//! only serves the [status](super::report), and never affects delivery.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,9 +20,10 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(3);
 /// without telling the core, so silence is the only sign of that failure.
 const MAX_STORE_SILENCE: Duration = Duration::from_secs(10);
 
-/// How long the status shows a failed load. During an outage, a load is retried within 30 s, so a lasting failure stays
-/// visible. A poison event may not be loaded again for ten minutes. Without this limit, the status would blame the store for
-/// all that time, instead of saying how to fix the event.
+/// How long the status shows a failed load. During an outage, a load is retried sooner than this,
+/// so a lasting failure stays visible. The backoff of a poison event is much longer. Without this
+/// limit, the status would blame the store for all that time, instead of saying how to fix the
+/// event.
 const LOAD_FAILURE_LIFETIME: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Default)]
@@ -96,7 +95,6 @@ impl Queues {
         }
 
         let samples = &mut self.catch_up.samples;
-        // A group is the blocked keys that wait for one destination for the same reason.
         if self.groups.all.values().any(FailureGroup::is_catching_up) {
             samples.retain(|(at, _)| now - *at <= RATE_WINDOW);
             samples.push_back((now, self.store.parked_events));

@@ -1,4 +1,4 @@
-//! Limits how far the store of parked events may fill during a *catch-up*, which delivers them after their destination has recovered.
+//! Limits how far the store may fill during a catch-up.
 //!
 //! While a key's parked events are being delivered, its newer events are parked behind them, so that the position advances and other
 //! keys continue. The source is much faster than a sink, so without a limit its whole backlog would move into the store. That would

@@ -1,7 +1,7 @@
 //! Remembers which events in memory also have a copy in the store.
 //!
-//! With the route setting `refused: halt`, a rejected event and the later events of its key stay in memory. They are copied
-//! to the store, so that an operator's request such as `parked list` finds them.
+//! A halting event and the later events of its key are copied, so that an operator's request such
+//! as `parked list` finds them.
 //!
 //! Copies also arise if a write stores a key's later events but fails to store an earlier one. The later events then stay in
 //! memory behind the earlier one, although they have rows.
@@ -41,8 +41,7 @@ impl Queues {
     /// Schedules the deletion of a delivered or discarded event's copy. Does nothing if it has none.
     pub fn schedule_copy_removal(&mut self, number: u64) {
         if let Some(copy) = self.copies.remove(&number) {
-            // `retries.delivered` lists the rows to delete next. A parked event's entry names the retry that sent it, which
-            // cannot end until the row is gone. This event was sent from memory, so no retry waits for its row.
+            // The event was sent from memory, so no retry waits for the removal of its row.
             let waiting_retry = None;
             self.retries.delivered.push((copy.place, waiting_retry));
         }

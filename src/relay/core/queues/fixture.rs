@@ -18,7 +18,7 @@ pub struct ParkedKey {
     pub queues: Queues,
     /// Identifies the key's queue.
     pub queue: QueueId,
-    /// The group of keys that share this key's failure. It records the reason, and whether the destination has recovered.
+    /// The key's failure group.
     pub group: GroupId,
 }
 
@@ -32,12 +32,11 @@ impl ParkedKey {
             failure,
             event_id: "1".to_owned(),
             since: Timestamp::from_micros(0),
-            // `age` is how long the event itself has been failing. This one was parked without an attempt.
+            // The event was parked without an attempt, so it has not begun to fail.
             age: None,
         };
         let first = Place { commit_lsn: Lsn::new(1), ordinal: 0 };
         let ordering_key = Some(1);
-        // The place is used only for an event without an ordering key, which forms a queue of its own.
         let queue = QueueId::new(sink, ordering_key, first);
 
         // The limits are zero, which is enough because the tests park no further events.

@@ -6,17 +6,11 @@
 //!           └──────── an event fails ───────┘
 //! ```
 //!
-//! A key is *blocked* while it has held or parked events. A *retry* is one attempt to deliver the waiting events of such a key.
+//! If the failure may be specific to an event, a group probe says little about the other keys, so
+//! each also has its own backoff.
 //!
-//! While a group is *failing*, one of its keys is retried after each backoff, as a *probe* for all of them. Once it has
-//! *recovered*, all its keys are retried. If the failure may be specific to an event, a probe says little about the other keys,
-//! so each also has its own backoff. The [scheduler](super::schedule) asks each group how many keys it may retry.
-//!
-//! A failure's *scope* says what is at fault: the event, which is then *invalid*, its destination or its sink. The scope is
-//! `Unknown` if it could be either the event or the destination.
-//!
-//! A *schema wait* is a group whose events match no loaded schema, and briefly wait for newer ones from the registry. That is
-//! routine, so it is not logged. Neither is a group that waits for an operator's pause.
+//! A schema wait is routine, so its group is not logged. Neither is a group that waits for an
+//! operator's pause.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -39,9 +33,9 @@ const INVALID_EVENT_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
 /// One invalid event says nothing about the others, so this many keys are retried together.
 const INVALID_EVENT_PROBES: usize = 10;
-/// After a failure of unknown scope, each success grants this many *early retries*, in which a key skips its own backoff.
-/// If the whole destination has recovered, the number of retries then doubles with each round. If only that one key has recovered,
-/// no more than two retries are wasted.
+/// After a failure of unknown scope, each success grants this many *early retries*, in which a key
+/// skips its own backoff. If the whole destination has recovered, the number of retries then grows
+/// exponentially. If only that one key has recovered, only these retries are wasted.
 const EARLY_RETRIES_PER_SUCCESS: usize = 2;
 const MAX_EARLY_RETRIES: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
@@ -84,8 +78,8 @@ pub(super) struct FailureGroup {
     pub(super) running_retries: usize,
     /// How many bytes those retries have read from the store and still keep in memory, which [is limited](super::capacity).
     pub(super) loaded_cost: usize,
-    /// Recovered groups take turns to read their parked events from the store. Turns are numbered across all groups, and this
-    /// is the group's latest one, or 0 while it is failing. The group with the lowest number goes next.
+    /// The number of the group's latest turn, counted across all groups, or 0 while it is failing.
+    /// The group with the lowest number goes next.
     pub(super) last_turn: u64,
     /// How often the group has backed off since its last success. It is 0 exactly if the group has recovered.
     pub(super) consecutive_failures: u32,
@@ -139,8 +133,8 @@ impl FailureGroup {
             return if is_probe_due { self.probes_per_round() } else { 0 };
         }
         match self.cause.failure.scope() {
-            // All *untried* keys, which have not failed themselves, may be retried. The others may be at fault, so each needs
-            // an early retry.
+            // All untried keys may be retried. The others may be at fault, so each needs an early
+            // retry.
             FailureScope::Unknown => {
                 let allowed = self.waiting.untried_count() + self.early_retries;
                 // An idle group always retries one key, so that it keeps making progress.
@@ -150,8 +144,9 @@ impl FailureGroup {
         }
     }
 
-    /// Whether each key is also retried when its own backoff ends. That is needed if keys fail independently, and there are
-    /// more of them than one round of probes covers.
+    /// Whether each key is also retried when its own backoff ends. That is needed if keys fail
+    /// independently, and there are more of them than the probes that the group sends after one
+    /// backoff.
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently()
             // A key whose events were only held in memory leaves the group while they are retried. Adding the running retries counts it.
@@ -233,7 +228,6 @@ impl FailureGroups {
                 return self.insert(cause, now);
             }
             let Cause { destination, failure, event_id: event, .. } = &cause;
-            // `admit` returns `None` to suppress this warning, and otherwise how many it has suppressed since the last one.
             let suppressed = self.log_limit.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
             let is_within_log_limit = suppressed.is_some();
             if is_within_log_limit || self.all.len() < MAX_LOGGED_GROUPS {

@@ -24,8 +24,8 @@ pub struct HeldEvent {
     pub destination: String,
     /// The record of its failed attempts, or `None` if it only waits behind another event.
     pub rejection: Option<Refusal>,
-    /// The state that its row will have in the store: parked, dead or `Halted`. The last means that the event has halted the
-    /// relay, as under `refused: halt`. It is then only copied to the store, and stays in memory until it is delivered or skipped.
+    /// The state that its row will have in the store. A halting event has `Halted`, and is only
+    /// copied there.
     pub state: ParkedState,
     /// The source left out a column value that exceeded the size limit. A retry from the store reads it from the outbox row.
     pub has_omitted_value: bool,

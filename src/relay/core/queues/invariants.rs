@@ -1,11 +1,4 @@
 //! Checks that the counters and lists of [`Queues`] agree with each other. The simulation does this after each step.
-//!
-//! A *group* is the blocked keys that share a failure. A *retry* sends a key's held events, or one *page* of its stored events.
-//! An event is *loaded* while it is with a sink after being read from the store, and has a *cost* in memory during that time.
-//!
-//! A key without a running retry is *waiting* during its backoff, *due* if it is to be retried at once, or *stale* if the
-//! store must be read again. During a retry, it is *loading* a page, *sending* it, *recalling* the rest from the sink after a
-//! failure, or *removing* the delivered rows. An event's *origin* says where it came from, and which retry sent it, if any.
 
 use super::retries::RetryKind;
 use super::{KeyState, Queues};
@@ -99,8 +92,8 @@ impl Queues {
             // A retry ends with its last event, so it can be without events only while its page is still loading.
             let has_no_events = retry.in_flight + retry.awaiting_removal == 0;
             assert_eq!(has_no_events, retries.loading.contains(id));
-            // `key_of_retry` finds the key whose state names this retry. There must be one, with two exceptions: a retry of held
-            // events unblocks its key, and a key that becomes stale forgets its retry.
+            // A key's state must name this retry, with two exceptions: a retry of held events
+            // unblocks its key, and a key that becomes stale forgets its retry.
             let is_held = matches!(retry.kind, RetryKind::Held { .. });
             assert!(is_held || self.key_of_retry(*id).is_some() || stale.contains(&retry.queue));
         }

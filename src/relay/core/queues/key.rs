@@ -1,6 +1,6 @@
-//! Defines the identity and the state of one *blocked* ordering key, whose events wait in memory or in the store.
+//! Defines the identity and the state of one blocked key.
 //!
-//! Keys that share a failure form a *group*. A *retry* loads, sends and removes one *page*, the oldest few of a key's stored events:
+//! A retry loads, sends and removes one page of the key's stored events:
 //!
 //! ```text
 //! Waiting or Due ─▶ Loading ─▶ Sending ─────────────────▶ Removing ─▶ Waiting, Due or unblocked

@@ -1,7 +1,7 @@
 //! Estimates when the [scheduler](super::schedule) will next retry a blocked key, for the HTTP endpoint. It changes nothing.
 //!
-//! The estimate is the end of the backoff that applies to the key. The retry can be later, because retries are rate-limited, and
-//! because one key probes a failing destination for its whole *group*, the keys that wait for the same reason.
+//! The estimate is the end of the backoff that applies to the key. The retry can be later, because
+//! retries are rate-limited, and because one key probes a failing destination for its whole group.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use crate::relay::control::RetryTimes;
 const BACKOFF_TICK: Duration = Duration::from_millis(100);
 
 impl Queues {
-    /// Returns the next retry of each event at the sorted `places` that is the first of its key.
+    /// Returns the time of the next retry for each event at the sorted `places` that is the first
+    /// of its key. Deferred keys are left out.
     pub fn retry_times(&self, places: &[Place], now: Now) -> RetryTimes {
         let mut times = RetryTimes::new();
         for (id, key) in &self.keys {
             if let Some(first) = self.first_place(*id)
                 && places.binary_search(&first).is_ok()
-                // This session does not retry a deferred key, whose stored events could overtake older, unread rows.
                 && !self.deferred.contains(id)
             {
                 let retry_at = now + self.time_until_retry(key, now.instant);

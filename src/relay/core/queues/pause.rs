@@ -1,7 +1,6 @@
 //! Tracks which sinks an operator has paused. Their keys are not retried, and their held events are parked without the usual delay.
 //!
-//! A *group* is the keys that wait for one destination for the same reason, which is its *cause*. A key that was blocked before
-//! the pause keeps its cause.
+//! A key that was blocked before the pause keeps its cause.
 
 use super::retries::RetryKind;
 use super::{Cause, Queues};

@@ -1,14 +1,9 @@
 //! Decides which earlier events an event must wait for. Parking checks this before it lets an event be sent.
 //!
-//! An event waits in the *queue* of its own sink and key. It also waits for earlier *unrouted* events of its key. Routing has
-//! failed for those, so they could belong to any sink, and wait in a queue that has no sink. Finally, it waits for
-//! the earlier events of its table or logical message prefix whose keys are unknown.
-//! An event never waits for the events of another sink.
-//!
-//! A key is *blocked* while it has held or *stored* (parked) events, and it then has an entry in `keys`.
-//! A *group* is the blocked keys that share a failure. A *page* is the stored events of a key that are being retried, and the
-//! key's `next_page_start` is the place of its first stored event after those, or `Place::MAX` if none is known. To *recall* an
-//! event is to take it back from its sink before it is sent.
+//! An event waits in the queue of its own sink and key. It also waits for earlier unrouted events
+//! of its key, which could belong to any sink. Finally, it waits for the earlier events of its
+//! table or logical message prefix whose keys are unknown. An event never waits for the events of
+//! another sink.
 
 use super::{GroupId, KeyState, QueueId, Queues};
 use crate::outbox::Place;
@@ -22,9 +17,9 @@ impl Queues {
 
     /// Finds a queue with an event that must precede the one at `place`, and returns that queue's group.
     ///
-    /// `current` is the queue in which the event has been waiting, and is not searched. `target` is its queue under the
-    /// present routes. The two differ if, for example, an unrouted event has gained a route.
-    /// `table_wide_key` is the key under which its table's events with unknown keys wait.
+    /// `current` is the queue in which the event has been waiting, and is not searched. `target` is
+    /// its queue under the present routes. The two differ if, for example, an unrouted event has
+    /// gained a route.
     pub fn predecessor_group(
         &self,
         current: QueueId,
@@ -33,7 +28,6 @@ impl Queues {
         place: Place,
     ) -> Option<GroupId> {
         for key in [Some(target.ordering_key()), table_wide_key].into_iter().flatten() {
-            // `QueueId::new` uses `place` only to give an event without a key a queue of its own, so it ignores the argument here.
             let routed = QueueId::new(target.sink, Some(key), place);
             for candidate in [routed.unrouted(), routed] {
                 if candidate != current
@@ -48,8 +42,8 @@ impl Queues {
 
     /// Whether an event that is queued for its sink must be taken back, because an earlier one of its key has failed.
     pub fn must_recall(&self, id: QueueId, origin: Origin, place: Place) -> bool {
-        // The event was read from the store as part of a page, and `retry` identifies that attempt to send the page. The event is
-        // recalled if its key has since ended or abandoned the attempt.
+        // A stored event is recalled if its key has since ended or abandoned the retry that loaded
+        // it.
         if let Origin::Stored { retry } = origin {
             return self
                 .key_of_retry(retry)

@@ -4,16 +4,15 @@
 //!
 //! | The key has | It becomes |
 //! |---|---|
-//! | A *page*, or batch of stored events, that is being retried | `Stale`, and is reconciled again after that retry |
+//! | A page that is being retried | `Stale`, and is reconciled again after that retry |
 //! | Other stored events | `Waiting` for its turn to be retried |
 //! | Only held events | `Due` for an immediate retry |
 //! | No events | Unblocked |
 //!
-//! A *group* is the keys that wait because of the same failure. That failure is the group's *cause*, and the group has one
-//! backoff for all its keys. A change is *uncertain* if an operator's request has failed, but may have been applied.
+//! A change is *uncertain* if an operator's request has failed, but may have been applied.
 //!
-//! A *queue* is the waiting events of one key in one sink, and a `QueueId` identifies it. A key's events without a route have
-//! a queue of their own. Of its stored events, a key remembers only their number and the place at which its next page starts.
+//! Of its stored events, a key remembers only their number and the place at which its next page
+//! starts.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -119,7 +118,6 @@ impl Queues {
         let is_selected =
             |id: &QueueId| self.first_place(*id).is_some_and(|first| first_places.contains(&first));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
-        // Held events can be copied to the store so that requests find them. `is_copied` is true if every held event of a key has a copy.
         let unstored =
             self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
         let unstored: Vec<QueueId> = unstored.collect();
@@ -140,8 +138,8 @@ impl Queues {
 
         // If the key has earlier events without a route, this queue waits for them, and joins their group.
         //
-        // `predecessor_group` takes the queue in which an event has waited, and its queue under the current routes. Both are `id` here.
-        // Given a table-wide key, it would also look for events with unknown keys, but the summary has none. The first retry finds those.
+        // The summary has no table-wide key, so the events with unknown keys are found only by the
+        // first retry.
         let table_wide_key = None;
         let predecessor = self.predecessor_group(id, id, table_wide_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
@@ -190,8 +188,7 @@ impl Queues {
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
         let mut events = Vec::new();
         let mut ids = Vec::new();
-        // `replay` lists the stored events whose position is not confirmed yet, and `barrier_if_stored` returns `Some` for
-        // those. It serves here only as a test of whether the store has the event.
+        // The barrier serves here only as a test of whether the store has the event.
         let is_settled = |event: &HeldEvent| {
             is_skipped(event)
                 || self.replay.barrier_if_stored(event.place, event.id.as_bytes()).is_some()

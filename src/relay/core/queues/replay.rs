@@ -1,8 +1,9 @@
 //! Recognizes the stored events that the source delivers again after a restart.
 //!
-//! An event can be parked before its position is confirmed, so the next session may read it again. Parking settles such an
-//! event without sending it. The *replay* is the part of the stream up to the last of these events. Until it is complete, no
-//! stored event is retried, because the source may still deliver an earlier event of the same key.
+//! An event can be parked before its position is confirmed, so the next session may read it again.
+//! Parking settles such an event without sending it. The replay lasts until the last of these
+//! events. Until it is complete, no stored event is retried, because the source may still deliver
+//! an earlier event of the same key.
 
 use std::collections::HashSet;
 

@@ -1,10 +1,6 @@
 //! Describes the held and parked events for the relay's status: how many there are, why they wait, and how to fix that.
 //!
-//! A *group* is the keys that wait for one destination for the same reason, and the status shows each as an *obstacle*. While a
-//! group fails, its retries are *probes*. Once it has recovered, a *catch-up* delivers its events. An event is *halting* if it
-//! stays in memory and holds back the confirmed position, as under `refused: halt`.
-//! A key is *deferred* if its table may have older rows that are still unread, so that this session does not retry its stored events.
-//! A group's *cause* is its failure, with one affected event as an example. A *tick* is the core's periodic timer.
+//! The status shows each failure group as an *obstacle*.
 
 use std::collections::BTreeMap;
 
@@ -79,8 +75,8 @@ impl Queues {
         for (id, counts) in self.count_by_group() {
             keys += counts.keys_with_stored_events;
             let Some(group) = self.groups.all.get(&id) else { continue };
-            // In a *schema wait*, events that match no loaded schema wait for newer ones from the registry. That is normally too
-            // brief to report, unless it has lasted long enough for events to be stored.
+            // A schema wait is normally too brief to report, unless it has lasted long enough for
+            // events to be stored.
             if counts.stored_events == 0 && group.cause.is_schema_wait() {
                 held_for_schema_refresh += counts.held_events;
                 continue;
@@ -100,7 +96,8 @@ impl Queues {
         let unlisted_obstacles = obstacles.len().saturating_sub(MAX_LISTED);
         obstacles.truncate(MAX_LISTED);
 
-        // `is_empty` means that no key or destination is blocked. A store that accepts no events is then not worth reporting.
+        // If no key or destination is blocked, a store that accepts no events is not worth
+        // reporting.
         let write_failure = if self.is_empty() { None } else { self.write_failure() };
         ParkedStatus {
             events: self.store.parked_events,
@@ -264,7 +261,7 @@ impl Queues {
         let mut stated_fixes = Vec::new();
         let mut has_suggested_skip = false;
         for HaltingEvent { id, sink, destination, failure, .. } in halting {
-            // `label` shortens the name for display. The name is empty if the destination is unknown.
+            // The name is empty if the destination is unknown.
             let to = match Destination::label(destination) {
                 "" => String::new(),
                 name => format!(" to `{name}`"),
@@ -400,8 +397,6 @@ mod tests {
 
     use super::*;
     use crate::primitives::timestamp::Timestamp;
-    // `ParkedKey::after_outage` builds queues in which one key has parked events, and its destination has recovered.
-    // `held_event` builds an event with the given sequence number.
     use crate::relay::core::queues::fixture::{ParkedKey, held_event};
     use crate::relay::parked::{ParkedTotals, Refusal};
 

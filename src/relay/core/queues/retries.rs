@@ -1,6 +1,7 @@
 //! Follows each retry of a blocked key to its end, as parking reports the store's answers and the events' outcomes.
 //!
-//! A retry sends either all held events of a key, or one *page* of its stored events. For a page, the key goes through:
+//! A retry sends either all held events of a key, or one page of its stored events. For a page, the
+//! key goes through:
 //!
 //! ```text
 //! Loading ─▶ Sending ───────────────▶ Removing ─▶ Waiting, Due (no backoff) or unblocked
@@ -8,15 +9,9 @@
 //!    └─▶ Waiting if the page was not loaded, or Stale if its rows are gone
 //! ```
 //!
-//! A *load* is the store job that reads pages, and a *removal* is the one that deletes delivered rows. After a failure, the rest
-//! of a page is *recalled* from the sink unsent. Held events are released only after the key's last stored row is removed.
-//!
-//! A *group* is the keys that share a failure. It has *recovered* once a retry succeeds. The *load capacity* is the limited
-//! memory for loaded events, so recovered groups and their keys take *turns* of one page each. A `Stale` key is not retried until
-//! the store has been read again. A key's *unrouted* events, for which routing has failed, wait in a separate queue without a sink.
+//! Held events are released only after the key's last stored row is removed.
 //!
 //! As a place, `Place::MAX` means that there is no such event.
-//! A `QueueId` identifies an ordering key together with its sink. An event's `Origin` says which retry, if any, has sent it.
 
 use std::collections::HashMap;
 
@@ -31,8 +26,8 @@ use crate::relay::parked::{ParkedEvent, ParkedPage, ParkedState};
 /// A page is *finished* once all its events have an outcome, so that its key only waits for the removal. The removal becomes
 /// urgent once at least one in this many running retries has a finished page.
 const RETRIES_PER_FINISHED_PAGE: usize = 16;
-/// A token bucket, `budgets.failing_keys`, limits how often keys that have failed are retried, at one token per retry. Each
-/// event that a retry settles adds this many tokens, so that retries speed up while they succeed.
+/// Each event that a retry settles adds this many tokens to `budgets.failing_keys`, so that retries
+/// speed up while they succeed.
 const RETRY_TOKENS_PER_SUCCESS: f64 = 2.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -83,8 +78,8 @@ pub(super) struct Retries {
     finished_pages: usize,
     /// The retries whose pages the pending load is reading.
     pub(super) loading: Vec<RetryId>,
-    /// The rows for the next removal, each with the retry that delivered it. The retry is `None` if the row was never loaded: a held event
-    /// can also have a copy in the store, for example so that operators can list it, and is still sent from memory.
+    /// The rows for the next removal, each with the retry that delivered it. The retry is `None`
+    /// for the copy of an event that was sent from memory.
     pub(super) delivered: Vec<(Place, Option<RetryId>)>,
     /// The rows of the pending removal, in the same form.
     pub(super) removing: Vec<(Place, Option<RetryId>)>,

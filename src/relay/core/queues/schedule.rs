@@ -1,21 +1,17 @@
-//! Chooses which *blocked* keys to retry: those whose events wait, *held* in memory or *stored* as parked events.
-//! Parking calls [`Queues::begin_retries`], and carries out the resulting batch.
+//! Chooses which blocked keys to retry. Parking calls [`Queues::begin_retries`], and carries out
+//! the resulting batch.
 //!
-//! A chosen key with stored events has its next *page* of them read. One that has only held events is unblocked, and those
-//! are sent. The pages of one batch are read in one store job, a *load*, and only one load is pending at a time.
+//! A chosen key with stored events has its next page read. One that has only held events is
+//! unblocked, and those are sent. The pages of one batch are read in one load, and only one load is
+//! pending at a time.
 //!
-//! A *group* is the keys that wait for one destination for the same reason. A key is retried in one of four ways:
+//! A key is retried in one of four ways:
 //!
 //! - It is *due*, for example at an operator's request, and skips every backoff.
-//! - Its group is failing, and it *probes* the destination for all of the group's keys.
-//! - Its group has recovered, and it takes a *turn* of one page, as far as the [capacity](super::capacity) allows.
+//! - Its group is failing, and it probes the destination for all of the group's keys.
+//! - Its group has recovered, and it takes a turn, as far as the [capacity](super::capacity)
+//!   allows.
 //! - Its own backoff has ended, in a group whose keys can fail independently of each other.
-//!
-//! A key is *untried* if none of its events has failed, because it was blocked without an attempt. Only a key that has
-//! failed itself has a backoff of its own.
-//!
-//! The *capacity* is the memory for events that are loaded from the store. An event's *cost* is the bytes that it takes of
-//! the capacity, and *room* is what a group may still load. A `QueueId` identifies a key and its sink.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -90,8 +86,7 @@ pub struct RetryBatch {
     pub page_size: usize,
     /// How many of the pages belong to recovered groups.
     turns: usize,
-    /// The limits for turns: the most `events` of a page, the expected `cost` of a full page, and the room that a group
-    /// must exceed to start a load (`refill_threshold`).
+    /// The limits for turns.
     plan: PagePlan,
 }
 
@@ -155,16 +150,17 @@ impl Queues {
         for (.., Reverse(id)) in ready {
             let group = self.groups.get_mut(id);
             let pages_before = batch.pages.len();
-            // The allowance is how many keys may start now despite their own backoff. For a failing group, it is the number
-            // of probes that are due. For a recovered group, it covers all untried keys, and some or all of the failed ones.
+            // For a failing group, this is the number of probes that are due. For a recovered
+            // group, it covers all untried keys, and some or all of the failed ones.
             let allowance = group.retry_allowance(now);
             let untried = group.waiting.untried_count();
             let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
             if group.has_recovered() {
                 // Failed keys go first, because the untried keys would otherwise use up all the room.
                 //
-                // If keys can fail independently, a failed key may fail again although its group has recovered. The allowance then
-                // includes only `early_retries` failed keys. Each success of the group raises that counter, and each failed key that
+                // If keys can fail independently, a failed key may fail again although its group
+                // has recovered. The retry allowance then includes only `early_retries` failed
+                // keys. Each success of the group raises that counter, and each failed key that
                 // starts here lowers it.
                 let for_failed_keys = allowance.saturating_sub(untried);
                 let started =
@@ -203,8 +199,7 @@ impl Queues {
     /// Returns the most events to read for each page, so that the load takes at most half of the free capacity. The batch
     /// must have at least one page.
     fn page_size(&self, batch: &RetryBatch) -> usize {
-        // `room` subtracts what one group has loaded from the free capacity, and halves the rest. A batch is not tied to one
-        // group, so nothing is subtracted.
+        // A batch is not tied to one group, so no group's cost is subtracted.
         let group_cost = 0;
         let room = self.capacity.room(group_cost, self.retries.loaded_cost);
         let events_that_fit = room / self.capacity.event_cost(self.recent_event_size);
@@ -232,8 +227,8 @@ impl Queues {
         batch.turns < max_turns && room > batch.turns * batch.plan.cost
     }
 
-    /// Makes the waiting keys of the selected groups due, so that neither a backoff nor a budget delays their retry. A
-    /// group's [`Cause`] has its sink, destination and failure.
+    /// Makes the waiting keys of the selected groups due, so that neither a backoff nor a budget
+    /// delays their retry.
     pub fn retry_groups(&mut self, is_selected: impl Fn(&Cause) -> bool) {
         let mut due = Vec::new();
         for (group_id, group) in &mut self.groups.all {
@@ -255,7 +250,6 @@ impl Queues {
             .iter()
             .flat_map(|(group_id, group)| group.waiting.iter().map(|id| (*id, *group_id)));
         let (ids, groups): (Vec<_>, Vec<_>) = waiting.filter(|(id, _)| is_selected(*id)).unzip();
-        // Take the keys off their groups' waiting lists. `transition` then adds them to the list of due keys.
         self.remove_from_lists(&ids);
         for (id, group) in ids.into_iter().zip(groups) {
             self.transition(id, group, KeyState::Due);
@@ -264,8 +258,8 @@ impl Queues {
 
     /// Retries the keys that may have waited behind events without a route. `advanced` lists the queues that events have just left.
     ///
-    /// An event without a route has no sink, so it waits in a separate queue of its key, `id.unrouted()`. It also blocks the
-    /// key's later events in the queue of every sink. When the separate queue advances, those other queues become due.
+    /// An unrouted event blocks its key's later events in the queue of every sink, so those queues
+    /// become due when its own advances.
     pub(super) fn retry_keys_waiting_behind(&mut self, advanced: &[QueueId]) {
         let unrouted: HashSet<_> = advanced.iter().filter(|id| id.sink.is_none()).collect();
         if !unrouted.is_empty() {
@@ -276,8 +270,6 @@ impl Queues {
     /// Starts the retry of one key whose own backoff has ended, if the budget allows. Returns whether it did.
     fn retry_expired_key(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
         let group = self.groups.get_mut(id);
-        // `retries_each_key` is true if the keys can fail independently, and are too many for the group's probes to cover.
-        // The sabotage `ShareBackoff` disables these retries, which leaves only the probes.
         let may_retry = group.retries_each_key()
             && group.running_retries < MAX_PROBES_PER_GROUP
             && !sabotage::active(Fault::ShareBackoff)
@@ -336,13 +328,11 @@ impl Queues {
 
     /// Takes the next candidate off its list. The caller must start its retry or put it back.
     fn pop_candidate(&mut self, candidates: Candidates) -> Option<QueueId> {
-        // This gives the end of a key's own backoff in ticks, which are tenths of a second since the session began.
         let due_time = |id: &QueueId| self.keys.get(id).map_or(0, |key| key.backoff.due);
         match candidates {
             Candidates::Due => self.due.pop_front(),
             Candidates::Any(id) => {
                 let group = self.groups.get_mut(id);
-                // Probes alternate between the oldest and the newest untried key, to find a healthy key behind failing ones.
                 let is_probe = !group.has_recovered();
                 group.waiting.pop(is_probe, due_time)
             }
@@ -354,8 +344,8 @@ impl Queues {
         }
     }
 
-    /// Returns the list in which a key belongs. A group keeps its waiting keys in separate lists, one for each length of backoff. A key
-    /// that is not waiting belongs in the list of due keys.
+    /// Returns the list in which a key belongs. A key that is not waiting belongs in the list of
+    /// due keys.
     fn list_of(&mut self, id: QueueId) -> &mut VecDeque<QueueId> {
         match self.keys.get(&id).filter(|it| it.state == KeyState::Waiting) {
             Some(key) => self.groups.get_mut(key.group).waiting.list_for(key.backoff),
@@ -371,9 +361,9 @@ impl Queues {
             // The key has only held events, which cannot be sent while they are being written to the store.
             None => self.held.get(&id).is_some_and(|it| it.writing_count > 0),
             // The page that starts at `first` must not overtake an earlier event of its key. That is possible in three cases:
-            // - The source is still redelivering events that an earlier session has stored, which is called the replay.
+            // - The replay has not ended.
             // - An earlier event is held in memory, and must be stored first.
-            // - The key is deferred to a later session, because its table has unread rows that may be older.
+            // - The key is deferred.
             Some(first)
                 if !self.replay.is_complete()
                     || self.first_held_place(id) < first

@@ -1,12 +1,9 @@
-//! Finds and releases the keys in a *schema wait*, on behalf of parking.
+//! Finds and releases the keys in a schema wait, on behalf of parking.
 //!
-//! An event that matches no loaded schema blocks its key until the schemas are refreshed from the registry. That is a schema wait.
-//! A refresh is usually quick, so the key's events stay in memory instead of being parked.
+//! A refresh of the schemas is usually quick, so the key's events stay in memory instead of being
+//! parked.
 //!
-//! [`Queues`] puts all keys that are blocked by the same failure, or *cause*, into one *group*. A group is in a schema wait if its failure
-//! has the error code [`SCHEMA_REFRESH`].
-//!
-//! A `QueueId` identifies one ordering key in one sink, and a `RetryId` one attempt to send its waiting events again.
+//! A group is in a schema wait if its failure has the error code [`SCHEMA_REFRESH`].
 
 use std::time::Duration;
 
@@ -38,7 +35,7 @@ impl Queues {
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
         let ids = self.in_memory_schema_waits();
         let mut released = Vec::new();
-        // The loop below unblocks these keys and takes their events. First remove them from the lists of keys that await a scheduled retry.
+        // The keys must leave their lists before the loop below unblocks them.
         self.remove_from_lists(&ids);
         for id in ids {
             let Some(group) = self.group_of(id) else { continue };

@@ -2,19 +2,12 @@
 //!
 //! Parking calls [`Queues::begin_write`], and reports the store's answer. Only one write is pending at a time.
 //!
-//! A *queue* has the waiting events of one ordering key and sink: those that are *stored*, and those *held* in memory.
-//!
 //! - A write is *required* if stored events could never be retried without it. It is made even if the store is full.
-//! - A queue is *halted* if one of its events must stay in memory and hold back the confirmed position, as the route
-//!   setting `refused: halt` demands. The store may get a *copy* of such an event, so that an operator's command can find
-//!   it. Writing a copy does not settle the event.
-//! - The *allowance* is how many bytes may be parked for unavailable destinations. It keeps an outage from moving the whole
-//!   backlog into the store. `u64::MAX` means that no such limit applies at present.
-//! - The *replay* is the start of a session, while the source redelivers events that are already stored.
-//! - A *catch-up* delivers parked events after their destination has recovered. Newer events of the same keys are parked
-//!   behind them, but only up to the [`CatchUpLimit`], which leaves room in the store for events that really fail.
-//! - A *schema refresh* reloads a schema that an event does not match. The event briefly waits for it in memory.
-//! - A key is *deferred* if this session does not retry its stored events, because unread rows of its table may precede them.
+//! - A queue is *halted* if it has a halting event. Its events may be copied to the store, which
+//!   does not settle them.
+//! - The *allowance* is the parking allowance, which applies to the events of unavailable
+//!   destinations. It keeps an outage from moving the whole backlog into the store. `u64::MAX`
+//!   means that no such limit applies at present.
 
 use std::time::Duration;
 
@@ -158,7 +151,6 @@ impl Queues {
                 && !held.is_halted()
                 && allowance < u64::MAX
                 && self.awaits_recovery(*id);
-            // A held event's `state` is the one that it will have in the store, so `Parked` means neither halted nor dead.
             let is_catch_up_write = required.is_none()
                 && matches!(flush, Flush::Overdue | Flush::All)
                 && first.state == ParkedState::Parked
@@ -217,7 +209,6 @@ impl Queues {
                 }
                 events += 1;
                 bytes += size;
-                // `writing_count` is how many leading events of the queue belong to the pending write.
                 held.writing_count += 1;
                 // An event with a value that was too large to read is stored as a reference to its outbox row, which fails if
                 // that row is missing. The key's later events must not be stored without it, so they wait for another write.
@@ -256,7 +247,6 @@ impl Queues {
         flush: Flush,
         is_overdue: bool,
     ) -> Option<WriteMode> {
-        // This is the place from which the key's stored events will be read next, if it has any.
         let next_stored = self.keys.get(&id).and_then(BlockedKey::next_page);
         let earlier_events = match next_stored {
             Some(stored_place) => held.events.partition_point(|event| event.place < stored_place),
@@ -327,7 +317,7 @@ impl Queues {
 
             for event in held.events.drain(..moved) {
                 settled.push(event.number);
-                // Stop tracking any earlier copy of the event, without deleting its row, because that row now is the event itself.
+                // The row of any earlier copy now is the event itself, and must not be deleted.
                 self.keep_stored_row(event.number);
                 self.count_stored(id, &event);
             }
@@ -349,8 +339,8 @@ impl Queues {
         }
         self.update_stored(id, |key| {
             key.stored_count += 1;
-            // `next_page_start` is the place from which the next retry reads the key's stored events. If such a read is
-            // pending, the store runs it after this write, so its answer accounts for this event and sets the place.
+            // If a load of the key is pending, the store runs it after this write, so its answer
+            // accounts for this event and sets the place.
             if !matches!(key.state, KeyState::Loading(_)) {
                 key.next_page_start = key.next_page_start.min(event.place);
             }
@@ -378,9 +368,9 @@ impl Queues {
         store_accepts_events && !self.writable(now).all(stays_in_memory)
     }
 
-    /// Returns the queues whose held events may be written now, regardless of the store's limits. This leaves out a queue that
-    /// waits for [`MISSING_ROW_DELAY`]. `accepts_writes` also leaves out a key that is retrying what may be its last stored
-    /// events, because a busy key would otherwise never leave the store.
+    /// Returns the queues whose held events may be written now, regardless of the store's limits.
+    /// This leaves out a queue that waits for [`MISSING_ROW_DELAY`], and a key that does not accept
+    /// writes.
     fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
         self.held.iter().filter(move |(id, held)| {
             let is_delayed = held.next_write_at.is_some_and(|at| now < at);
@@ -395,7 +385,6 @@ impl Queues {
 
     /// Whether a key waits only for the delivery of its parked events: neither it nor its destination is failing.
     fn only_awaits_catch_up(&self, id: QueueId) -> bool {
-        // A group consists of the keys that wait for one destination for the same reason, which is the group's cause.
         let Some(key) = self.keys.get(&id) else { return false };
         self.groups.is_catching_up(key.group)
             && !key.backoff.has_failed()

@@ -1,10 +1,6 @@
-//! Sends the core's reports to the *resender*, the backend's task that reads the rows of a resend.
+//! Sends the core's reports to the resender, and tracks the paused keys of the current watch.
 //!
-//! The resender works on one set of ordering keys at a time, called a *watch*. Keys are identified by their hash. Each
-//! attempt to resend an event has a *ticket*, an increasing number under which its outcome is reported. A failure
-//! *pauses* the event's key: its later resent events are withheld until the resender resumes it, which keeps their order.
-//!
-//! A *live ack* is the acknowledgement of an event that came from the source. It tells the resender that a destination
+//! A *live ack* is the acknowledgement of a live event. It tells the resender that a destination
 //! has a newer event of the key than the resent ones.
 
 use std::collections::{HashMap, HashSet};
@@ -68,7 +64,6 @@ impl ResendReporter {
     pub fn must_withhold(&self, ticket: ResendTicket, key: Option<u64>) -> bool {
         let is_paused = key.is_some_and(|key| self.paused_keys.contains(&key));
         let is_obsolete = ticket < self.first_ticket;
-        // The sabotage ignores the pause, so that a key's later events overtake the one that has failed.
         is_obsolete || (is_paused && !sabotage::active(Fault::ResendPastFailure))
     }
 

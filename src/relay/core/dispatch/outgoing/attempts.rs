@@ -28,8 +28,9 @@ impl RequestSummary<'_> {
 }
 
 impl SinkDispatcher {
-    /// Records the end of a request with one event, which makes room for another request. Returns true if it failed because the
-    /// destination is unavailable, and the previous attempt for its ordering key did too.
+    /// Records the end of a request with one event, which makes room for another request. Returns
+    /// true if the request failed because the destination is unavailable, and the previous attempt
+    /// for the event's ordering key failed too.
     pub(super) fn record_attempt(
         &mut self,
         id: DeliveryId,
@@ -44,7 +45,8 @@ impl SinkDispatcher {
         key_failed_before
     }
 
-    /// Like [`Self::record_attempt`], for a request with several events. Returns one result for each outcome in `reports`.
+    /// Like [`Self::record_attempt`], for a request with several events. Returns, for each outcome
+    /// in `reports`, whether it repeats a failure of its key.
     pub(super) fn record_batch(&mut self, reports: &[Report], now: Instant) -> VecDeque<bool> {
         let mut request = RequestSummary::new(reports.len());
         let mut ids = Vec::with_capacity(reports.len());
@@ -60,7 +62,8 @@ impl SinkDispatcher {
         keys_failed_before
     }
 
-    /// Whether `failure` is the throttling of a sink that sends batches, for which no event or key is to blame.
+    /// Whether `failure` says that a sink which sends batches has exceeded its quota of requests.
+    /// No event or key is to blame for that.
     pub(super) fn is_over_quota(&self, failure: &Failure) -> bool {
         self.slots.as_ref().is_some_and(|slots| slots.is_over_quota(failure))
     }
@@ -84,7 +87,9 @@ impl SinkDispatcher {
                 self.breakers.on_unavailable(&event.destination.name(), failure, now);
                 LoadSignal::Inconclusive
             }
-            // `is_unavailability` covers three kinds of failure: `Throttled`, `TimedOut` and plain `Unavailable`.
+            // A request counts at most one failure towards the breakers' thresholds, and only for a
+            // key that was not failing yet. Its other keys are counted later, if they also fail in
+            // a request of their own.
             Some(event) if failure.is_unavailability() => {
                 if !self.is_over_quota(failure) {
                     key_failed_before = self.breakers.record_failed_key(event);

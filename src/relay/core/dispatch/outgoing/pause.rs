@@ -1,4 +1,4 @@
-//! Keeps an operator's pause of one sink, and tracks whether the sink is *drained*, which means that it has nothing in flight.
+//! Keeps an operator's pause of one sink, and tracks whether the sink is drained.
 //!
 //! The pause is separate from the sink's own reports, so that a reconnect cannot end it.
 
@@ -14,7 +14,8 @@ use crate::relay::pause::{PAUSED_CODE, PausedSink};
 #[derive(Debug)]
 pub(super) struct ActivePause {
     details: PausedSink,
-    /// Why the sink's events wait. It is transient, so that no route's policy discards them.
+    /// Why the sink's events wait. The failure is transient, so that no route's policy discards
+    /// them.
     failure: Failure,
 }
 

@@ -1,4 +1,4 @@
-//! Applies the reports in a sink's mailbox to its *deliveries*, which are the events that are queued or in flight.
+//! Applies the reports in a sink's mailbox to its deliveries.
 //!
 //! | Report | What happens to the delivery |
 //! |---|---|
@@ -9,13 +9,6 @@
 //! | Withdrawn | The sink confirms that it never reached the broker. A reset follows |
 //!
 //! The results are collected in [`Outcomes`], which the core passes on to parking.
-//!
-//! A *slot* is room for one request, in a sink that limits its concurrent requests.
-//! A delivery is *in doubt* if the broker may or may not have it.
-//!
-//! An event's *origin* says where it came from. A `Live` event comes directly from the source. The origin has a `number()`
-//! if the event is live or was only held in memory, a `retry()` if parking is retrying it, and a `ticket()` if an operator's
-//! resend has submitted it.
 //!
 //! The dispatcher's `order` holds the deliveries in their lanes, and `order.settle` removes one, whether or not it was
 //! acknowledged. A `Delivery` wraps an `Unsettled` event, which wraps a `RoutedEvent`, which wraps the outbox row, each in
@@ -40,7 +33,7 @@ use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, Report};
 
-/// Repeated retries within a lane each take a token from the sink's `retry_budget`. Four successful deliveries earn one token.
+/// The tokens that a successful delivery adds to the sink's `retry_budget`.
 const RETRY_TOKENS_PER_SUCCESS: f64 = 0.25;
 
 /// What the reports of a sink mean for the rest of the relay.
@@ -48,8 +41,7 @@ const RETRY_TOKENS_PER_SUCCESS: f64 = 0.25;
 pub struct Outcomes {
     /// Events that need no further delivery.
     pub settled: Vec<(Origin, Place)>,
-    /// The destination of each settled event. Parking counts each destination's consecutive rejections, and restarts the
-    /// count for these.
+    /// The destination of each settled event.
     pub accepting_destinations: Vec<(SinkIndex, Destination)>,
     /// The caller sets this to have `accepting_destinations` filled.
     pub collects_accepting_destinations: bool,
@@ -91,8 +83,8 @@ impl SinkDispatcher {
                     .unwrap_or_else(|| self.record_attempt(*id, outcome, now.instant)),
                 _ => false,
             };
-            // An outcome is *late* if it arrives after a reset. Its delivery then no longer counts as in flight, and may
-            // already be waiting for a slot in order to be sent again.
+            // An outcome is *late* if it arrives after a reset. Its delivery may then already be
+            // waiting for a slot in order to be sent again.
             if let Report::Outcome(id, _) = &report
                 && self.slots.is_some()
                 && self.order.get(*id).is_some_and(|delivery| !delivery.is_in_flight())
@@ -123,7 +115,6 @@ impl SinkDispatcher {
                         continue;
                     };
                     outcomes.unroutable += 1;
-                    // The receipt records that the event was dropped, by which route, and for which error.
                     receipts.add_discarded(&event.event, now, || {
                         dropped_by(Some(event.route), failure.error_code())
                     });
@@ -190,7 +181,6 @@ impl SinkDispatcher {
         let is_resent = event.origin.ticket().is_some();
         let is_new_event_of_key = |other: &Unsettled| {
             let is_from_source = other.origin.number().is_some();
-            // Two events have the same parking `queue()` if they have the same sink and ordering key.
             is_from_source && other.queue() == event.queue()
         };
         let delays_new_event =
@@ -198,13 +188,12 @@ impl SinkDispatcher {
         if self.is_over_quota(failure) {
             return attempts >= returned::MAX_ATTEMPTS_OVER_QUOTA || delays_new_event;
         }
-        // A failure is persistent if it is a rejection or a timeout, or if the event has used up its attempts.
         if returned::is_persistent(failure, attempts) || delays_new_event {
             return true;
         }
 
-        // The scope is `Unknown` if the sink cannot tell whether the event or its destination is at fault. Only such
-        // failures are subject to the two further limits below.
+        // The two further limits below apply only if the sink cannot tell whether the event or its
+        // destination is at fault.
         if failure.scope() != FailureScope::Unknown {
             return false;
         }
@@ -351,8 +340,8 @@ impl SinkDispatcher {
         } else {
             returned::backoff(attempts, jitter)
         };
-        // Only one particular attempt of each event is logged, so a problem that ends sooner causes no warning. `rejection_log` also limits
-        // the rate of these warnings. If it admits one, it returns how many it has suppressed since the previous one.
+        // Only one particular attempt of each event is logged, so a problem that ends sooner causes
+        // no warning.
         if attempts == returned::LOGGED_ATTEMPT
             && let Some(suppressed) = self.rejection_log.admit(now.instant)
         {

@@ -1,7 +1,4 @@
 //! Describes one sink for the relay's status and the web UI. Nothing here affects delivery.
-//!
-//! In a [`SinkDispatcher`], `order` has the events that are queued or in flight, and `blocked` what the sink has reported as
-//! blocked. `slots` shares the concurrent requests of an HTTP or NATS sink among its destinations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -92,9 +89,7 @@ impl SinkDispatcher {
             connected: self.mailbox.is_connected(),
             blocked: self.blocked.list(),
             delivered: self.metrics.delivered.get(),
-            // These are the topics whose partition count has changed recently.
             changed_topics: self.sink.recently_repartitioned_topics(),
-            // These topics were recently recreated or truncated, and so have lost records.
             recreated_topics: self.sink.recreated_topics(),
             ..SinkStatus::default()
         }
@@ -126,8 +121,8 @@ impl SinkDispatcher {
         self.traffic_statistics.stop_counting();
     }
 
-    /// Describes the event with this sequence `number`, and why it waits. Callers use it for the oldest unsettled event,
-    /// which holds back the confirmed position. Returns `None` unless the event is queued for this sink or in flight.
+    /// Describes the event with this sequence `number`, and why it waits. Returns `None` unless the
+    /// event is queued for this sink or in flight.
     pub fn describe_unsettled_event(&self, number: u64) -> Option<OldestUnsettledEvent> {
         let Unsettled { event, .. } =
             self.order.events().find(|event| event.origin.number() == Some(number))?;

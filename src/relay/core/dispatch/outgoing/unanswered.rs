@@ -1,4 +1,6 @@
-//! Tracks the transmitted events that one sink's dispatcher no longer awaits, so that a pause can wait for them or warn about them.
+//! Tracks the transmitted events that one sink's dispatcher no longer awaits, so that a pause can
+//! wait for them or warn about them. Such an event is *abandoned* while the sink's client still has
+//! it, and *given up* once only the broker may have it.
 //!
 //! ```text
 //! in flight ── session ends, or skip ──▶ abandoned ── definite answer, or withdrawn unsent ──▶ forgotten
@@ -6,8 +8,9 @@
 //!     └─── reset, or failure in doubt ───────┴──▶ given up ── any acknowledgement outside a pause ──▶ forgotten
 //! ```
 //!
-//! This answers how many events may *still* arrive. `InDoubtEvents` answers whether an event may *ever* have arrived, so it must
-//! never forget one, and it bounds its memory with ranges that cannot be counted.
+//! This module counts the events that may *still* arrive. `InDoubtEvents` cannot serve for that,
+//! because it records whether an event may *ever* have arrived, and bounds its memory with ranges
+//! that cannot be counted.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,10 +1,4 @@
 //! Tests how an HTTP sink's request slots are shared among its destinations, which are URL paths.
-//!
-//! A *slot* is the capacity for one request in flight, and `RequestSlots::new` takes their number. A *probe* is a retry for
-//! a key that has failed. The sink and each destination also have a limit on requests in flight, which overloads lower.
-//!
-//! `finish` frees a request's slot, and takes a `LoadSignal`: `Answered` for a success, `Overloaded` for a key's first failure,
-//! `RepeatedFailure` for its later ones, and `Inconclusive` for a failure that leaves the limits unchanged.
 
 use std::ops::Range;
 
@@ -144,7 +138,6 @@ fn requests_under_a_rate_limit(paths: u64) -> u32 {
 
     let mut attempts = vec![0; 1000];
     let mut accepts_at = now;
-    // `turns` lists the destinations that have deliveries waiting for a slot.
     let has_queued_deliveries = |slots: &RequestSlots| !slots.turns.is_empty();
     while has_queued_deliveries(&slots) {
         now += Duration::from_millis(1);

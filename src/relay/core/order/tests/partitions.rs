@@ -4,8 +4,7 @@
 //! numbered in commit order, and a position is the number of the first event that is not confirmed.
 //! Every lane is `OPEN`, which means that its partition accepts events.
 //!
-//! The code under test is the `DeliveryQueue`, which keeps unsettled events in their lanes and says which one may be
-//! sent next. It uses *slow start*, as for Kafka: a lane has only one event in flight until its first acknowledgement.
+//! The code under test is the `DeliveryQueue`, with slow start.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,7 @@
 //! Tests that keys and destinations are served fairly, and within the memory limits, during a catch-up.
 //!
-//! A *catch-up* delivers parked events after an outage. A *load* reads one *page* of events for each of several keys, and a
-//! *removal* deletes the delivered rows. A destination first gets a single event as a *probe*, and has recovered once that
-//! is delivered.
-//!
-//! Loaded events share a memory limit, the *capacity*: as many bytes as the window has, and half as many events. One destination
-//! may take half of the capacity that the others leave free. `Queues` tracks the waiting keys, and schedules their loads.
-//! A *retry* is one attempt to deliver a key's parked events.
+//! The capacity is as many bytes as the window has, and half as many events. One destination may
+//! take half of the capacity that the others leave free.
 
 use super::*;
 use crate::outbox::{Transaction, Tuple, Value};
@@ -79,7 +74,6 @@ impl CatchUp {
                 failure: Failure::transient("connection refused"),
                 event_id: key.to_string(),
                 since: Timestamp::from_micros(0),
-                // This is how long the event has been failing. It is `None` for an event that was never attempted.
                 age: (key < failed_keys).then_some(Duration::from_secs(60)),
             };
             let first = place(key, 0);
@@ -155,7 +149,8 @@ fn keys_of(events: &[LoadedEvent]) -> Vec<u64> {
     keys
 }
 
-/// A round has just enough loads for one page per key. The number of keys must be a multiple of `MAX_KEYS_PER_LOAD`, which is 100.
+/// Checks that each key is served once in every *round*, which is just enough loads for one page
+/// per key. The number of keys must be a multiple of `MAX_KEYS_PER_LOAD`.
 #[track_caller]
 fn assert_every_key_is_served_once_per_round(backlog: Backlog) {
     let mut catch_up = CatchUp::recovered(backlog);
