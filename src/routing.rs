@@ -6,7 +6,21 @@
 //! Routing an event returns [`Routed`]: the event has a message, is dropped, or is [`Undeliverable`]. A command that searches the broker
 //! for an event only *locates* it, which returns [`Located`]: its [`MessageLocation`] has just the parts needed to find the message.
 //!
-//! Before its first use, a route is *bound* to a shape, which resolves the column names in the route to indexes.
+//! The submodules share these terms:
+//!
+//! - A *template* is text with placeholders, such as `orders.${tenant}`. A placeholder can have
+//!   *filters*, which transform its value, as in `${tenant|lower}`.
+//! - A route's *target* is its templates for the destination and the message key. A route without
+//!   one drops its events.
+//! - A *converter* encodes a part of a message as Kafka Connect's class of that name would, such as
+//!   `JsonConverter`.
+//! - A column of *pairs* holds a list of names with binary values, such as headers from a Cassandra
+//!   map.
+//! - A shape's *plan* has the routes and the ordering key, bound to that shape.
+//!
+//! Before its first use, a route or template is *bound* to a shape, which resolves its column names
+//! to indexes. A shape can lack a column, because its rows were written before that column was
+//! added.
 //!
 //! ```text
 //!  RouteConfig ── bind, once for each table layout ──▶ Route
@@ -21,15 +35,15 @@
 //! These submodules select a route and define the result:
 //!
 //! - `router` is the entry point. `routes` finds the first route that matches a row, and `route` implements one route.
-//! - `event` defines the result, a [`RoutedEvent`], and `error` the reasons why an event cannot be routed.
-//!   [`UNMATCHED_CODE`] is the error code for an event without a route, and [`SCHEMA_CODES`] are those that a new schema may resolve.
+//! - `event` defines the result, a [`RoutedEvent`], and `error` the reasons why an event cannot be
+//!   routed.
 //! - `ordering` extracts an event's ordering key from its row, and hashes it.
 //!
 //! These read values from a row:
 //!
 //! - `row` resolves the names that a route uses to the row's values.
-//! - `template` renders text with placeholders, such as `orders.${tenant}`.
-//! - `filter` transforms a placeholder's value, as in `${aggregate_type|lower}`.
+//! - `template` renders a template.
+//! - `filter` applies a filter.
 //! - `member` extracts a member from a JSON column, as in `${payload.customer.id}`.
 //!
 //! These build the parts of a message:

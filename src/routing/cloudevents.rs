@@ -4,12 +4,8 @@
 //! protocol binding. In *structured mode* (`CloudEventsMode::Value`), the message value is one JSON object with the
 //! attributes and the data.
 //!
-//! Header names are stored once per route, in a list, and each header of a message is an index into that list and a value.
-//! This module's names are consecutive in the list: the content type, and in binary mode also the configured attributes
-//! and `time`.
-//!
-//! An attribute's value comes from a [`Template`], which is text with placeholders for columns, such as `${event_type}`.
-//! To *bind* a template is to resolve those column names for one shape.
+//! This module's names are consecutive in the route's [list of header names](Headers): the content
+//! type, and in binary mode also the configured attributes and `time`.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
@@ -66,7 +62,7 @@ impl CloudEvents {
         let bind_attribute = |AttributeConfig { name, value, is_required }: &AttributeConfig| {
             let value = Template::bind(value, shape);
             let is_required = *is_required;
-            // A row may have been written before a column was added. An optional attribute that uses the column is then omitted.
+            // An optional attribute is omitted if the shape lacks its column.
             let is_included = is_required || !value.lacks_a_column();
             is_included.then(|| Attribute { name: name.clone(), value, is_required })
         };

@@ -48,8 +48,7 @@ pub(super) fn dead_letter(
     cause: &DeadLetterCause,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
-    // A `Target` has the templates for a destination and a message key, and binding resolves their placeholders to the row's
-    // columns. Kafka Connect converters would only affect the key, which is copied from `event`, so none are configured.
+    // Converters would only affect the key, which is copied from `event`, so none are configured.
     let target = Target::bind(config, &ConvertersConfig::default(), &event.event.shape)?;
     let destination = target.destination(&row, name_cache).ok()?;
 
@@ -67,7 +66,6 @@ pub(super) fn dead_letter(
         partition: None,
         // A dead letter has no ordering key, so that the later events of the original key do not wait for its delivery.
         ordering_key: None,
-        // All dead letters share this index, which belongs to no configured route.
         route: RouteIndex::DEAD_LETTER,
         ..event.clone()
     })
@@ -75,7 +73,6 @@ pub(super) fn dead_letter(
 
 /// Returns a copy of `headers` in which each name in `overrides` has the given value. `None` removes the header.
 pub(super) fn override_headers(headers: &Headers, overrides: &[(&str, Option<String>)]) -> Headers {
-    // Each value refers to its name by an index into `names`.
     let mut names = headers.names.to_vec();
     let mut values = headers.values.clone();
     values.retain(|(index, _)| {

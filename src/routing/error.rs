@@ -84,8 +84,8 @@ impl RoutingError {
     /// Returns the error code, which also labels metrics, and the failure to show to the operator. `shape` and `max_event_size`
     /// are only used in the message.
     ///
-    /// The failure is poison, except where the event itself may be valid: a column is missing, no schema version is loaded, or
-    /// the validator gave up. Those failures are *fixable*, which means that an operator must remove their cause.
+    /// The failure is poison, except where the event itself may be valid: a column is missing, no
+    /// schema version is loaded, or the validator gave up. Those failures are fixable.
     pub(super) fn to_code_and_failure(
         &self,
         shape: &Shape,
@@ -201,7 +201,6 @@ fn schema_failure(
                 "{}: the {part} violates its {schema_kind}: {violation}",
                 describe_origin(shape)
             );
-            // A rejection is provisional if the schema comes from a registry, where a new version can appear.
             let fix = match rejection.provisional {
                 Some(_) => "register a version that accepts the event",
                 None => "correct the schema and reload the relay",

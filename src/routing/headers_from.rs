@@ -1,7 +1,7 @@
 //! Implements a route's `headers_from` setting, which takes additional headers from a column of the row.
 //!
-//! The column holds a JSON object or *pairs*: names and binary values in the encoding of a Cassandra map. In [`Headers`],
-//! a value refers to its name by an index into a shared list, so adding headers gives the event its own copy of that list.
+//! The column holds a JSON object or pairs. The events of a route share the names in their
+//! [`Headers`], so adding headers gives the event its own copy of that list.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -71,7 +71,6 @@ pub(super) fn add_pairs(
     };
     for (name, value) in pairs {
         let index = next_header_index(&names, name).ok_or_else(invalid_headers)?;
-        // `slice_ref` shares the row's buffer instead of copying the value.
         headers.values.push((index, value.map(|it| row.slice_ref(it))));
         names.push(name.into());
     }

@@ -2,10 +2,7 @@
 //!
 //! The conversion is lossless: a number keeps all its digits, and a JSON column keeps its exact text.
 //!
-//! The setting is a template, or a possibly nested object of templates. A template is text with placeholders, such as
-//! `order-${id}`, and a [`ValueSource`] says where a placeholder's value comes from, such as a column. A placeholder can
-//! have *filters*: `${created_at|epoch_ms}` converts a timestamp to a number, and `${details|json}` checks that the text is
-//! JSON.
+//! The setting is a template, or a possibly nested object of templates.
 
 use std::io::Write as _;
 
@@ -58,7 +55,7 @@ impl JsonTemplate {
                     (quoted, Self::bind(value, shape))
                 };
                 let members = members.iter().map(bind_member);
-                // A row may have been written before a column was added. A member that uses the column is then omitted.
+                // A member is omitted if the shape lacks its column.
                 return Self::Object(
                     members.filter(|(_, member)| !member.lacks_a_column()).collect(),
                 );
@@ -125,7 +122,6 @@ impl JsonEncoding {
             }
             _ => return Self::Text,
         };
-        // `BYTES` (raw binary data) and `PAIRS` (a list of names and values) are the relay's own pseudo-types.
         // A `Row` renders a column of pairs as a JSON object.
         match type_oid {
             types::BYTEA | types::BYTES => Self::Binary,

@@ -7,8 +7,6 @@
 //! 3. A CloudEvent in structured mode, which is a JSON object with the attributes and the data.
 //! 4. The JSON that the route's `value` setting describes.
 //! 5. The unchanged payload.
-//!
-//! A *converter* encodes the value as Kafka Connect's class of that name would, such as `JsonConverter`.
 
 use bytes::Bytes;
 
@@ -64,8 +62,8 @@ pub(super) struct BuiltMessage {
 impl MessageBuilder {
     /// Resolves the columns that `config` refers to in `shape`.
     ///
-    /// A message identifies each header by an index into its route's list of header names. That list starts with the
-    /// `header_count` configured headers, so the indexes of the CloudEvents headers start at `header_count`.
+    /// The route's list of header names starts with the `header_count` configured headers, and the
+    /// CloudEvents headers follow them.
     pub(super) fn bind(config: &MessageConfig, shape: &Shape, header_count: u8) -> Self {
         // The payload and the partition are each configured as a template that is one placeholder, such as `${payload}`.
         // The template's first part is therefore its only part.
@@ -92,11 +90,8 @@ impl MessageBuilder {
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
         let partition = partition.map(|part| ValueSource::from_template_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
-        // `raw_bytes` lists the parts of a record, key or value, whose binary data is sent as it is, although the route has a converter.
         let bytes_bypass_converter = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
-            // `into_opaque` turns off the formatting that other columns get, such as trimming a `char(n)`, because a payload
-            // must be sent unchanged. A `bytea` is still decoded from hexadecimal.
             payload: payload.into_opaque(),
             payload_kind: content,
             is_json: config.value.is_some()

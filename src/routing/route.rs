@@ -1,15 +1,11 @@
 //! Implements one route: its conditions, its headers and its schemas. The router calls it for each step of building a message.
 //!
-//! A route is *bound* once per shape, which resolves its column names to indexes. A row may have been written before a
-//! column was added, so a header whose column the shape lacks is omitted.
+//! A header is omitted if the shape lacks its column.
 //!
 //! Besides the configured headers, a message can get headers from two columns of its row:
 //!
-//! - The column that the setting `headers_from` names. It holds a JSON object or *pairs*, which are a list of names with binary
-//!   values, encoded as a Cassandra map.
+//! - The column that the setting `headers_from` names. It holds a JSON object or pairs.
 //! - A column of pairs that the Cassandra source appends to each row.
-//!
-//! An [`Encoder`] renders a template for a row, through a Kafka Connect converter if the route has configured one.
 
 use std::sync::Arc;
 
@@ -102,7 +98,6 @@ impl Route {
             }
             let traceparent =
                 (template.last_filter() == Some(Filter::Traceparent)).then_some(template);
-            // `converters.headers` selects the converter, and `converters` has the options that all converters share.
             let value = Encoder::bind(text, converters.headers, converters, shape);
             Some(Header { index, value, traceparent })
         });
@@ -117,9 +112,8 @@ impl Route {
 
         let header_count = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
         let mut message_config = config.message.clone();
-        // The setting `expand_payload` parses a JSON payload into a structure, and can remove the members that are null or
-        // empty arrays. An Avro schema may have fields for those members, so they are kept here. The Avro encoder then drops
-        // only those that its schema lacks.
+        // `expand_payload` can remove the members that are null or empty arrays. An Avro schema may
+        // have fields for those members, so they are kept here.
         if let Some(expansion) = &mut message_config.converters.expand_payload
             && config.avro(RecordPart::Value).is_some()
         {

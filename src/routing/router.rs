@@ -1,14 +1,14 @@
 //! Implements the [`Router`], which finds an event's route and builds its message, or explains why that is impossible.
 //!
-//! The core routes every event with it. Checks and commands also ask it which columns the routes need. For each shape, the
-//! router *binds* and caches a *plan*: the routes and the ordering key, with their column names resolved to indexes.
+//! The core routes every event with it. Checks and commands also ask it which columns the routes
+//! need.
 //!
-//! - `plans` is the cache of those plans.
+//! - `plans` caches the plan of each shape.
 //! - `locate` determines an event's destination, key and partition without building its message value.
 //! - `schema_updates` tells the core when schema registries have been asked for new versions, so that it can retry events.
 //!
-//! An event can also be a *logical message*, written with `pg_logical_emit_message`. Its prefix then takes the place of the
-//! table's name, and the members of its JSON content take the place of columns.
+//! For a logical message, the prefix takes the place of the table's name, and the members of its
+//! JSON content take the place of columns.
 
 mod plans;
 mod locate;
@@ -169,7 +169,6 @@ impl Router {
             // All dead letters have the pseudo-route `DEAD_LETTER`. If one is rejected in turn, it has no further destination,
             // and `DeadLetter(None)` keeps it in the table of parked events.
             Some(RouteIndex::DEAD_LETTER) => &RejectionPolicy::DeadLetter(None),
-            // `route.0` is the route's position in the configuration, and `refused` is its setting for rejected events.
             Some(route) => {
                 let route = self.routes.get(usize::from(route.0));
                 route.map_or(&self.unmatched_policy, |route| &route.refused)
@@ -207,7 +206,6 @@ impl Router {
     ) -> Routed {
         let routed = self.route(event, transaction);
         let Some(cause) = dead_letter_cause else { return routed };
-        // This sabotage sends the dead letter to the event's original destination.
         if sabotage::active(Fault::RerouteLetter) {
             return routed;
         }
@@ -393,8 +391,8 @@ fn route_row(
     on_unmatched: OnUnmatched,
     name_cache: &mut NameCache,
 ) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, RoutingError> {
-    // The Cassandra source appends a *defect column*, in which it explains why a row is malformed. Check it before matching,
-    // or such a row could be dropped merely because a value that a condition needs is unreadable.
+    // Check for a defect before matching, or a malformed row could be dropped merely because a
+    // value that a condition needs is unreadable.
     if let Some(defect_column) = plan.defect_column {
         row.check_defect(defect_column)?;
     }
@@ -402,7 +400,6 @@ fn route_row(
     // A dropped event needs no ID or payload, so it returns at once. A failure to find a route is kept in `matched_route`
     // until the ID and the payload have been checked, because a missing one is reported in preference to that failure.
     let matched_route = match plan.routes.first_match(row) {
-        // A route without a target has `drop: true`.
         Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
         Ok(None) if on_unmatched == OnUnmatched::Drop => return Ok(RowOutcome::Unmatched),
         Ok(route) => route.ok_or(RoutingError::NoRoute),
@@ -425,8 +422,6 @@ fn route_row(
     let mut headers = route.headers(row)?;
     let BuiltMessage { mut value, content, timestamp_micros, partition } =
         route.message.build(row, &transaction, &mut headers)?;
-    // The first call validates against a JSON Schema and encodes in Avro. The second serves the setting `schema`, which only
-    // puts a registry ID in front of the value. Each does nothing unless the route has such a setting.
     route.apply_schemas(row, &destination, [&mut key, &mut value], &mut headers)?;
     let (value, content) = route.prepend_schema_id(value, content);
     let ordering_key = plan.ordering.key_hash(row)?;

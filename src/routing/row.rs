@@ -8,11 +8,6 @@
 //! | [`Row::raw_column`] | Exactly what the source sent | Kafka Connect's converters |
 //! | [`Row::text`] | Also trims a `char(n)`, spells out a boolean, and writes pairs as JSON | Conditions and ordering keys |
 //! | [`Row::message_bytes`] | Also decodes a `bytea`, and writes a `timestamptz` in ISO 8601 | Messages |
-//!
-//! A column of *pairs* holds a list of names with binary values, such as message headers from a Cassandra map.
-//!
-//! A *template* is text with placeholders, such as `orders.${tenant}`. A placeholder can have *filters*, which transform its
-//! value, as in `${@commit_time|epoch_ms}`.
 
 use std::borrow::Cow;
 
@@ -346,7 +341,6 @@ impl<'e> Row<'e> {
             Some(Value::Omitted(size)) => {
                 Err(RoutingError::TooLarge { column: self.column_name(index), size: *size })
             }
-            // `Unchanged` is a TOASTed value that an UPDATE left alone, which pgoutput does not send.
             Some(Value::Unchanged) | None => Err(RoutingError::NotSent(self.column_name(index))),
         }
     }

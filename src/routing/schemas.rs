@@ -38,8 +38,8 @@ pub(super) struct AvroPartEncoder {
     /// This follows the route's setting `expand_payload`, which parses a JSON payload into a structure and can remove such
     /// members. With Avro, the removal is left to this encoder, because the schema may have fields for them.
     optional_members: OptionalMembers,
-    /// A message identifies each header by an index into its route's list of header names. If the framing uses headers, this
-    /// is the index of the first one.
+    /// If the framing uses headers, this is the index of the first one in the route's list of
+    /// header names.
     first_header: u8,
 }
 

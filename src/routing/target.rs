@@ -1,5 +1,6 @@
-//! Computes an event's destination and message key from its route's *target*, which has the templates for a topic and a
-//! key, or for a RabbitMQ exchange and a routing key. An SQS queue, a NATS subject or an HTTP path also counts as a topic here.
+//! Computes an event's destination and message key from its route's target, which has the templates
+//! for a topic and a key, or for a RabbitMQ exchange and a routing key. An SQS queue, a NATS
+//! subject or an HTTP path also counts as a topic here.
 //!
 //! A name that depends on the row is validated and then cached, so that the events of a destination share one allocation.
 
@@ -41,9 +42,7 @@ impl Target {
             TargetConfig::Topic { topic, key, rules } => Some(Self::Topic {
                 topic: NameTemplate::bind(NameKind::Topic(rules), topic, shape),
                 key: key.as_ref().map(|key| {
-                    // `raw_bytes` says whether a binary key or value is sent as it is, although the route has a converter.
                     let bytes_bypass_converter = converters.raw_bytes.contains(&RecordPart::Key);
-                    // `converters.key` selects the converter, and `converters` has the options that all converters share.
                     Encoder::bind(key, converters.key, converters, shape)
                         .with_raw_bytes(bytes_bypass_converter)
                 }),
@@ -93,7 +92,6 @@ impl NameKind {
     /// Returns the noun for this kind of name in error messages.
     fn noun(self) -> &'static str {
         match self {
-            // `word` is the sink's own term for a destination, such as `topic` or `subject`.
             Self::Topic(rules) => rules.word,
             Self::Exchange => "exchange",
             Self::RoutingKey => "routing key",

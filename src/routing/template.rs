@@ -1,7 +1,5 @@
 //! Renders a route's templates, such as `orders.${tenant}`, into destination names, keys and header values. A template is a
 //! sequence of *parts*, each of which is literal text or a placeholder.
-//!
-//! A placeholder can have *filters*, which transform its value, as in `${tenant|lower}`.
 
 use bytes::Bytes;
 
@@ -60,7 +58,6 @@ impl Template {
         into: &mut Vec<u8>,
     ) -> Result<(), RoutingError> {
         for source in &self.sources {
-            // This returns `false` if the value is NULL.
             if !row.append_unless_null(source, into)? {
                 return Err(RoutingError::NullColumn {
                     column: row.source_name(source),
@@ -87,7 +84,6 @@ impl Template {
         for (source, is_literal) in self.sources.iter().zip(&self.is_literal) {
             let start = name.len();
             if !row.append_unless_null(source, &mut name)? {
-                // `word` is the sink's own term for a destination, such as `path`.
                 let destination_kind = rules.word;
                 return Err(RoutingError::NullColumn {
                     column: row.source_name(source),

@@ -1,8 +1,11 @@
 //! Tests the router as a whole: each test parses a configuration, routes rows, and checks the messages or errors.
 //!
-//! This file covers the defaults, conditions, templates, ordering keys, column checks and RabbitMQ destinations. It also has
-//! the helper functions that the submodules share. By default, an event goes to the topic `outbox.event.${aggregate_type}`,
-//! with its aggregate ID as the key, and with the headers `id` and `eventType`.
+//! This file covers the defaults, conditions, templates, ordering keys, column checks and RabbitMQ
+//! destinations. It also has the helper functions that the submodules share. The sample row of
+//! `order_event` has the ID `e1`, the aggregate type `order`, the aggregate ID `o-7`, the event
+//! type `created` and the tenant `t1`. Constants such as `TENANT` are the indexes of its values. By
+//! default, an event goes to the topic `outbox.event.${aggregate_type}`, with its aggregate ID as
+//! the key, and with the headers `id` and `eventType`.
 //!
 //! | Submodule | Tests |
 //! |---|---|
@@ -501,8 +504,8 @@ fn the_payload_is_not_copied_and_the_topic_name_is_cached() {
 #[test]
 fn routing_stays_correct_when_the_name_and_plan_caches_overflow() {
     let mut router = router("");
-    // The router caches each topic name, and for each shape a *plan*: the routes with their columns resolved. Each event here
-    // has a new topic and a newly allocated shape, and 10,000 of them are more than either cache keeps.
+    // The router caches each topic name, and a plan for each shape. Each event here has a new topic
+    // and a newly allocated shape, and 10,000 of them are more than either cache keeps.
     for number in 0..10_000 {
         let aggregate_type = number.to_string();
         let row = order_event(|values| values[AGGREGATE_TYPE] = Some(&aggregate_type));

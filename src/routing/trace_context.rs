@@ -24,8 +24,9 @@ const LONG_ENTRY_BYTES: usize = 128;
 pub(super) struct TraceContext {
     /// The column in which the application stores the context.
     source: ValueSource,
-    /// For each of [`HEADERS`], its index in the route's list of header names, by which a message identifies the header.
-    /// It is `None` if the route sets that header itself, or if the list already has the 256 names that a `u8` can index.
+    /// For each of [`HEADERS`], its index in the route's list of header names. It is `None` if the
+    /// route sets that header itself, or if the list already has the 256 names that a `u8` can
+    /// index.
     indexes: [Option<u8>; 3],
 }
 

@@ -1,9 +1,5 @@
 //! Converts a column value from PostgreSQL's text format into a Kafka Connect value, and writes that as JSON or as text.
 //! The output matches that of Debezium with the corresponding converter.
-//!
-//! A date or time type has a [`TimeEncoding`]. `Millis` and `Micros` select Debezium's types, which are plain numbers.
-//! `ConnectLogical` selects Kafka Connect's own types, which are a number in JSON but ISO 8601 as text. The function
-//! `time_micros` parses a PostgreSQL timestamp into microseconds since the Unix epoch.
 
 use std::borrow::Cow;
 

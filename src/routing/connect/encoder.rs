@@ -1,10 +1,9 @@
 //! Encodes a message's key, value or header as the route's Kafka Connect converter would.
 //!
-//! An [`Encoder`] is *bound* once per shape, which resolves its column names and types, and then encodes each row.
+//! An [`Encoder`] is bound once per shape, and then encodes each row.
 //!
-//! Its input is a [`Template`]: text with placeholders for columns, such as `${aggregate_id}`. A [`Field`] is a template with
-//! a Kafka Connect type. A message value can also be an *envelope*: a JSON object that the route's `value` setting builds
-//! from several templates.
+//! Its input is a [`Template`] or, with a converter, a [`Field`]. A message value can also be an
+//! *envelope*: a JSON object that the route's `value` setting builds from several templates.
 
 use bytes::Bytes;
 
@@ -92,7 +91,6 @@ impl Encoder {
             Self::Converted(converter, ConverterInput(FieldTree::Field(field)))
                 if !converter.is_json() =>
             {
-                // The datum is the field's typed value, or `None` for a NULL.
                 field.with_datum(row, |datum| {
                     let text = datum?.into_text(*converter);
                     Some(Bytes::from(text.into_owned()))
@@ -126,7 +124,6 @@ impl FieldTree {
         match value {
             JsonConfig::Value(text) => {
                 let field = Field::bind(text, shape, config);
-                // `expand_payload` turns a JSON payload into a struct, instead of sending it as a string.
                 Self::Field(field.with_expansion(config.expand_payload, shape).into())
             }
             JsonConfig::Object(members) => {
@@ -134,7 +131,7 @@ impl FieldTree {
                     let no_schema_name = None;
                     (name.clone(), Self::bind(value, no_schema_name, config, shape))
                 };
-                // A row may have been written before a column was added. A member that uses the column is then omitted.
+                // A member is omitted if the shape lacks its column.
                 let is_missing =
                     |member: &Self| matches!(member, Self::Field(field) if field.lacks_a_column());
                 let members =

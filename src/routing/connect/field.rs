@@ -1,11 +1,5 @@
 //! Gives a route's template a Kafka Connect type, default and schema, and reads its typed value from each row. The
 //! encoder builds keys, values and headers from such fields.
-//!
-//! A [`Template`] is text with placeholders, such as `order-${id}`, and a [`ValueSource`] says where one of its parts comes
-//! from, such as a column. A placeholder can have *filters* that transform its value: `${created_at|epoch_ms}` converts a
-//! timestamp to Unix time, and `${details|json}` declares that the text is JSON.
-//!
-//! A [`Datum`] is a typed Kafka Connect value. A [`Declaration`] has a column's catalog details, such as its default.
 
 use std::borrow::Cow;
 
@@ -42,7 +36,6 @@ impl Field {
         let template = Template::bind(text, shape);
         // Without details from the catalog, a field is nullable and has no default.
         let undeclared = Declaration::default();
-        // `single_source` is `Some` only if the template consists of exactly one part.
         let (type_oid, declaration) = match template.single_source() {
             Some(ValueSource::Column { index, type_oid }) => {
                 (*type_oid, shape.declarations.get(*index).unwrap_or(&undeclared))
@@ -52,7 +45,6 @@ impl Field {
                 _ => (types::TEXT, &undeclared),
             },
         };
-        // `config.types` selects how times and decimals are represented.
         let kind = ConnectType::for_column(type_oid, declaration, config.types);
 
         // The default is extracted from its SQL expression without evaluating it, so it may be invalid for the type.
@@ -107,13 +99,12 @@ impl Field {
     ) -> Result<T, RoutingError> {
         let source = self.template.single_source();
         let value = match source {
-            // `message_bytes` decodes the hexadecimal text of a `bytea` into the actual bytes.
             Some(source) if self.kind == ConnectType::Bytes => {
                 return Ok(consume(row.message_bytes(source)?.map(Datum::Bytes)));
             }
-            // `Datum::parse` expects PostgreSQL's own text, which `raw_column` returns without any reformatting. The exception
-            // is `PAIRS`, the relay's pseudo-type for a list of names and values. Its encoding is binary, so it is left to the
-            // next arm, where the template renders it as JSON.
+            // `Datum::parse` expects PostgreSQL's own text, which `raw_column` returns without any
+            // reformatting. The encoding of pairs is binary, so they are left to the next arm,
+            // where the template renders them as JSON.
             Some(ValueSource::Column { index, type_oid }) if *type_oid != types::PAIRS => {
                 row.raw_column(*index)?.map(Cow::Borrowed)
             }

@@ -67,7 +67,6 @@ impl ConnectType {
         match type_oid {
             types::UUID => Self::Uuid,
             types::JSON | types::JSONB => Self::Json,
-            // `BYTES` is the relay's own pseudo-type for raw binary data.
             types::BYTEA | types::BYTES => Self::Bytes,
             types::BOOL => Self::Boolean,
             types::INT2 => Self::Integer(16),

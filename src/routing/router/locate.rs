@@ -1,8 +1,5 @@
 //! Determines where an event is sent, without building its message value. Commands such as `verify` and `resend` use this
 //! to examine many rows without having to read their payloads.
-//!
-//! `plans.get_or_bind` returns the cached *plan* of a shape: the routes and the ordering key, with their column names
-//! resolved to indexes. A route's `target` computes the destination and message key. A route without one drops its events.
 
 use std::sync::Arc;
 

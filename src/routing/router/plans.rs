@@ -1,5 +1,4 @@
-//! Caches the router's *plan* for each shape. A plan has the routes and the ordering key *bound* to the shape, which means
-//! that their column names are resolved to indexes.
+//! Caches the router's plan for each shape.
 //!
 //! Binding is expensive with many routes, so tables with the same [`Layout`] share their bound routes. The cache is kept
 //! small by evicting the plans of shapes that nothing else refers to any more.
@@ -92,7 +91,6 @@ impl PlanCache {
                 shape: Arc::clone(shape),
                 routes_index,
                 ordering: KeyExtractor::new(shape, order_by),
-                // `DEFECT` is the pseudo-type of the extra column in which a source reports a malformed row.
                 defect_column: shape.column_of_type(types::DEFECT),
             }
         });
@@ -123,7 +121,7 @@ impl Layout {
         // The range excludes `u16::MAX`, which is reserved as the route index of dead letters.
         let routes = (0..u16::MAX).map(RouteIndex).zip(routes);
         let table_routes: Vec<_> = routes.filter(|(_, route)| route.matches_table(&name)).collect();
-        // Only a route that encodes its messages like Kafka Connect, with a *converter*, reads the columns' catalog details.
+        // Only a route with a converter reads the columns' catalog details.
         let needs_declarations =
             table_routes.iter().any(|(_, route)| route.message.converters.is_used());
         let layout = Self {
@@ -147,7 +145,6 @@ mod tests {
         let config =
             TableConfig { table: format!("outbox_{table_number}"), ..TableConfig::default() };
         let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
-        // This assigns the roles by column name. It is lenient in that it does not check for required roles.
         Arc::new(Shape::resolve_lenient(
             &config,
             vec![column("id"), column("payload"), column(extra_column)],

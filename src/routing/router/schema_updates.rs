@@ -46,8 +46,6 @@ impl Router {
                 TargetConfig::Topic { topic, .. } => topic.literal(),
                 _ => None,
             };
-            // A `Subjects` holds the loaded schema versions for one of the route's settings `avro.key`, `avro.value` and
-            // `json_schema`.
             for changes in route.subjects().map(Subjects::take_changes) {
                 if changes.should_retry_waiting {
                     updates.has_finished_refresh = true;

@@ -1,14 +1,13 @@
 //! Tests how a route builds a message's value, timestamp, partition and CloudEvents attributes.
 //!
-//! Most tests route one row, and choose the type and value of two of its columns: `payload`, and an extra column `x`. The
-//! column `gone` never exists. The row commits at the LSN `16/B374D848` and at 2026-11-30T09:05:00.000250Z, which is
-//! 1,796,029,500 s in Unix time. Every message starts with the two default headers, `id` and `eventType`.
-//! The parent module's `router` builds a router from YAML, and its `shape` describes `public.outbox` with the given columns.
-//! Its `transaction` returns that commit, and its `headers` lists a message's headers as text.
+//! Most tests route one row, and choose the type and value of two of its columns: `payload`, and an
+//! extra column `x`. The column `gone` never exists. The row commits at the LSN `16/B374D848` and
+//! at 2026-11-30T09:05:00.000250Z, which is 1,796,029,500 s in Unix time. Every message starts with
+//! the two default headers, `id` and `eventType`.
 //!
-//! A route's `value` setting is a template for JSON that is sent in place of the payload. In a placeholder such as
-//! `${payload|text}`, the name after the bar is a *filter*: `text` embeds the value as a JSON string, `json` embeds it
-//! without quotes, and `epoch_ms` converts a timestamp to Unix milliseconds.
+//! A route's `value` setting is a template for JSON that is sent in place of the payload. The
+//! filter `text` embeds a value as a JSON string, `json` embeds it without quotes, and `epoch_ms`
+//! converts a timestamp to Unix milliseconds.
 
 use super::*;
 use crate::outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};

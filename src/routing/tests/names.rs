@@ -1,15 +1,7 @@
 //! Tests how filters, regular expressions and `headers_from` build destination names and headers, and routes that drop events.
 //!
-//! A *filter* transforms a placeholder's value, as in `${tenant|lower}`. The route setting `headers_from` names a column with
-//! a JSON object, whose members become headers.
-//!
-//! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
-//! event type `created` and the tenant `t1`. By default, a message has the two headers `id` and `eventType`.
-//! Constants such as `TENANT` are the indexes of those values, and `standard_shape` is the row's shape.
-//!
-//! `router` builds a router from YAML, which becomes line 2 onward of `pgoutbox.yaml`. `expect_routed` and `expect_poison`
-//! route a row that must be deliverable or poison, respectively, and return the result. `rabbitmq_router` takes the settings of a
-//! single route to a RabbitMQ sink, and `transaction` returns a fixed sample commit.
+//! The route setting `headers_from` names a column with a JSON object, whose members become
+//! headers.
 
 use super::*;
 

@@ -2,8 +2,6 @@
 //!
 //! If many conditions test one column, the router caches the candidate routes for each value of that column. A router with
 //! a single route has no index, and so serves as the reference.
-//!
-//! The parent module provides `router`, which builds a router from YAML, and `transaction`, a fixed sample commit.
 
 use super::*;
 
@@ -96,11 +94,10 @@ fn routing_stays_correct_when_values_overflow_the_index_cache() {
         (0..9).map(|n| format!("{{match: {{tenant: {{regex: '.*{n}'}}}}, topic: t{n}}}")).collect();
     let mut router = router(&format!("routes: [{}]", routes.join(", ")));
 
-    // The 9,000 tenants exceed the cache's 4,096 entries, and some of them are too long to be cached.
+    // The 9,000 tenants exceed the cache's capacity, and some of them are too long to be cached.
     let long = "x".repeat(1000);
     for number in (0..10_000).filter(|number| number % 10 != 9) {
         let tenant = if number % 100 == 0 { format!("{long}{number}") } else { number.to_string() };
-        // `order_event` builds a sample event, whose column values the closure can change.
         let routed =
             expect_routed(&mut router, order_event(|values| values[TENANT] = Some(&tenant)));
         assert_eq!(routed.destination.name(), format!("t{}", number % 10));

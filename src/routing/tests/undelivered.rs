@@ -1,11 +1,5 @@
 //! Tests what the router provides for events that are not delivered: their rejection policy, their dead letter, and the
 //! details that are needed to hold or park them.
-//!
-//! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
-//! aggregate type `order`, the aggregate ID `o-7`, the event type `created` and the tenant `t1`. It commits at `16/B374D848`.
-//! `router` builds a router from YAML. `expect_routed` and `expect_poison` route a row that must be deliverable or
-//! undeliverable, respectively, and return the result.
-//! Constants such as `TENANT` are the indexes of the row's values.
 
 use super::*;
 use crate::config::RejectionPolicy;
