@@ -3,19 +3,19 @@
 //! An [`OutboxEvent`] consists of a [`Shape`], which describes the columns and is shared among rows, and a [`Tuple`] with
 //! the values. Sources create events, and routing turns them into messages.
 //!
-//! A streamed row remains a slice of the buffer that it was read into, and its values are found by scanning that slice, so
-//! it costs no allocation and no copy. The encoding is pgoutput's `TupleData` (PostgreSQL manual, "Logical Replication
-//! Message Formats"), extended by a marker for a value that was too large to be kept.
+//! A streamed row remains a slice of the buffer that it was read into, and its values are found by
+//! scanning that slice, so it costs no allocation and no copy. Every source uses pgoutput's
+//! encoding for the values.
 //!
 //! - `change` defines what a source reports besides row values: transactions, columns and logical messages.
 //! - `place` locates one event in its source's stream, and `position` is a point in that stream that can be confirmed.
-//! - `created` finds and parses a row's creation time. [`time_micros`] parses the text of a timestamp into microseconds.
+//! - `created` finds and parses a row's creation time.
 //! - `binding` says which column a configured name means after a migration.
 //! - `shape` builds a [`Shape`] by assigning the roles to a table's columns.
 //! - `declaration` has a column's details from the catalog, such as `NOT NULL` and its default.
 //! - `tuple` encodes and reads a row's values.
-//! - `logical` converts *logical messages* into events. An application writes them directly to the WAL with
-//!   `pg_logical_emit_message`, instead of inserting a row. [`fixed_shape`] returns their shape if it does not depend on their content.
+//! - `logical` converts *logical messages* into events. An application writes them directly to the
+//!   WAL with `pg_logical_emit_message`, instead of inserting a row.
 //! - `pairs` encodes a list of names and values, such as message headers, as the value of one column.
 
 mod change;
@@ -109,9 +109,8 @@ pub struct Shape {
     pub roles: [RoleSource; 5],
     /// The index of the `created_at` timestamp column, if there is one.
     pub created_at: Option<usize>,
-    /// The index of the timestamp column whose value is copied into an event's receipt, so that two rows with the same ID
-    /// can be told apart. It is `created_at`, or else the column by which retention measures a row's age. The choice has no
-    /// effect on the message that is sent.
+    /// The index of the column that [`receipt_time_column`] has chosen. The choice has no effect on
+    /// the message that is sent.
     pub receipt_time: Option<usize>,
     /// The catalog's details for each of `columns`, such as its default. It is empty if the catalog was not consulted.
     pub declarations: Vec<Declaration>,

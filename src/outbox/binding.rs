@@ -1,6 +1,7 @@
 //! Says which column a configured name means after a migration has renamed, replaced or dropped columns.
 //!
-//! A backend that knows its tables' history fills this in. Everywhere else it is empty, and a name means the column that has it.
+//! A backend that has a column history fills in a shape's [`ColumnBindings`]. Everywhere else they
+//! are empty, and a name means the column that has it.
 
 use super::{Column, OutboxEvent, Tuple, Value};
 use crate::primitives::failure::Failure;
@@ -14,18 +15,21 @@ pub struct ColumnBindings {
     pub names: Vec<(String, Binding)>,
     /// Why the rows must wait for an operator, if the column for a configured name is gone or uncertain.
     pub hold: Option<ColumnHold>,
-    /// The key columns whose predecessors are in the rows too. It is empty except during such a migration.
+    /// The key columns that a migration is replacing, while the rows have both the old and the new
+    /// column. The list is empty at all other times.
     pub replaced_keys: Vec<ReplacedKey>,
 }
 
-/// A key column and the one that it replaces. An application may still fill only the old one.
+/// A column of the key, at `index` in the shape, and the one at `old_index` that it replaces. An
+/// application may still fill only the old one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplacedKey {
     pub index: usize,
     pub old_index: usize,
     /// The constant defaults of the new column, which count as unfilled like NULL.
     pub defaults: Vec<String>,
-    /// The hold for a row that fills only the old column. With `None`, such a row takes its key from there.
+    /// The hold for a row that fills only the old column. With `None`, such a row takes its key
+    /// from the old column.
     pub hold_if_unfilled: Option<ColumnHold>,
     /// The hold for a row with two different values, if the two columns must agree.
     pub hold_if_different: Option<ColumnHold>,
@@ -107,8 +111,9 @@ impl OutboxEvent {
         hold.as_ref().or_else(|| replaced_keys.iter().find_map(|key| key.hold_for(&self.tuple)))
     }
 
-    /// Returns a copy whose unfilled key columns have the values of their predecessors, or `None` if it needs none.
-    /// The copy may be sent only if this event has no [hold](Self::column_hold).
+    /// Returns a copy whose unfilled key columns have the values of the columns that they replace,
+    /// or `None` if it needs none. The copy may be sent only if this event has no
+    /// [hold](Self::column_hold).
     #[inline]
     pub(crate) fn with_former_key(&self) -> Option<Self> {
         let mut completed: Option<Self> = None;

@@ -77,7 +77,6 @@ pub fn fixed_shape(config: &LogicalConfig) -> Option<Shape> {
     let column = |role: Role| Column { name: role.name().to_owned(), type_oid: types::TEXT };
     // The order is that of `decode`, which appends the generated ID after the payload.
     let columns = [Role::Payload, Role::Id].map(column).into();
-    // `resolve_lenient` assigns the roles to the columns, and does not fail if a role has no column.
     (config.content == LogicalContent::Payload)
         .then(|| Shape::resolve_lenient(&config.table, columns))
 }
@@ -198,8 +197,8 @@ fn cached_shape(
         name: member.name.clone().into_owned(),
         type_oid: member.type_oid,
     };
-    // `resolve_lenient` assigns the roles to the columns, and succeeds even if a required role, such as the payload, has
-    // none. A malformed message thus still becomes an event, which routing reports as undeliverable.
+    // The shape is built even if a required role has no column. A malformed message thus still
+    // becomes an event, which routing reports as undeliverable.
     let shape =
         Arc::new(Shape::resolve_lenient(&config.table, members.iter().map(column).collect()));
     if shapes.len() >= MAX_CACHED_SHAPES {

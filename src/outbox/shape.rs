@@ -44,7 +44,6 @@ impl Shape {
         bindings: ColumnBindings,
     ) -> Self {
         let source_of_role = |role: Role| match config.columns.get(role.name()) {
-            // The configuration can give a role a fixed value, the name of a column, or `null` for a value that is always NULL.
             Some(ColumnConfig::Value(value)) => {
                 RoleSource::Literal(Bytes::copy_from_slice(value.as_bytes()))
             }
@@ -54,15 +53,12 @@ impl Shape {
         };
         let roles = Role::ALL.map(source_of_role);
 
-        // This is the index of the column `created_at`, if the table has a timestamp column of that name.
         let created_at = super::created::created_at_column(&columns, &bindings);
-        // This is the timestamp column, usually `created_at`, whose value is copied into an event's receipt to distinguish
-        // rows with the same ID.
         let receipt_time = super::receipt_time_column(config, &columns, &bindings);
         let schema = config.schema.clone();
         let table = config.table.clone();
-        // A declaration has a column's details from the catalog, such as its default and `NOT NULL`. This function does not
-        // read the catalog, so it leaves the list empty for the caller to fill in.
+        // This function does not read the catalog, so it leaves `declarations` empty for the caller
+        // to fill in.
         Self {
             schema,
             table,
