@@ -23,7 +23,7 @@ impl BackoffPolicy {
     pub fn delay(self, earlier_retries: u32) -> Duration {
         let factor = 1 << earlier_retries.min(MAX_DOUBLINGS);
         let delay = self.first.saturating_mul(factor).min(self.longest);
-        // Tests can cap every delay to run faster. In a release, `max_wait` is `Duration::MAX`, and has no effect.
+        // Tests can cap every delay to run faster.
         delay.min(sabotage::max_wait())
     }
 

@@ -4,9 +4,9 @@
 //! [`Failure`]. It has a message that names the affected object, an optional fix for the operator, and a
 //! [`FailureClass`] that determines how the relay reacts.
 //!
-//! The submodule `delivery` adds the details of a failed delivery: what is at fault ([`FailureScope`]), and whether it
-//! was a rejection, an outage, throttling or a timeout ([`FailureKind`]). It also defines [`BEHIND_EARLIER_EVENT`], the
-//! error code of an event that only waits for an earlier event of its key.
+//! The submodule `delivery` adds the details of a failed delivery: what is at fault
+//! ([`FailureScope`]), and whether it was a rejection, an outage, throttling or a timeout
+//! ([`FailureKind`]).
 
 mod delivery;
 

@@ -222,9 +222,6 @@ pub const fn max_wait() -> std::time::Duration {
 
 /// Returns the limit that `PGOUTBOX_MAX_WAIT_MS` puts on waits, for tests that would otherwise wait up to a minute for a
 /// backoff or a periodic check.
-///
-/// The core also uses it to shorten the time for which it holds a failed event in memory, to a third of this limit. The
-/// event is thus parked before its shortened backoff ends.
 #[cfg(feature = "sabotage")]
 pub fn max_wait() -> std::time::Duration {
     static LIMIT: std::sync::LazyLock<Option<u64>> =
@@ -234,9 +231,8 @@ pub fn max_wait() -> std::time::Duration {
 
 /// Returns whether `PGOUTBOX_RETIRE_TOPICS` is set. It is always false in a release.
 ///
-/// A Kafka sink normally *retires* a topic after an idle minute, which means that it stops monitoring the topic until its
-/// next event. It exempts topics whose name is fixed in a route, rather than computed from a template. With this variable,
-/// it retires all healthy topics that have nothing in flight, every second and without that exemption.
+/// With this variable, a Kafka sink stops monitoring every healthy topic that has nothing in
+/// flight, without waiting for it to be idle.
 pub fn retires_topics_eagerly() -> bool {
     IS_COMPILED_IN && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
 }
