@@ -1,8 +1,12 @@
 //! Connects to PostgreSQL for the rest of the backend. It covers connection settings, TLS, SQL sessions and the
 //! classification of errors.
 //!
-//! Replication connections have their own protocol implementation, but use the same [`Settings`], TLS setup and SQLSTATE
-//! classification. The two kinds of connection therefore always agree on the server and on the meaning of an error.
+//! Replication connections have their own protocol implementation, but use the same [`Settings`],
+//! TLS setup and SQLSTATE classification. The two kinds of connection therefore always agree on the
+//! server and on the meaning of an error.
+//!
+//! Throughout this folder, the parameter `doing` describes the operation, such as "reading the
+//! timeline", and begins the message of a failure.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|

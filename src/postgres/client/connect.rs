@@ -1,7 +1,5 @@
-//! Opens an SQL session on the first suitable server of a connection string.
-//!
-//! A server is suitable if it matches `target_session_attrs`. The session overrides the parameters that the relay's SQL
-//! depends on, so it inherits none of them from its role or database.
+//! Opens an SQL session on the first server of a connection string that matches
+//! `target_session_attrs`.
 
 use std::time::Duration;
 
@@ -38,12 +36,10 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
         }
         // Start an attempt on the next server. If all servers have been tried and some attempts are still running, only wait for those.
         if attempts.is_empty() || servers.has_next() {
-            // If no server is left, `try_next` fails with an error that combines the failures of all servers.
             let server = servers.try_next()?;
             attempts.push(async move { (connect_to(&server, application_name).await, server) });
         }
 
-        // `follows_primary` means that the connection string lists several servers, of which only the primary is suitable.
         let finished_attempt = tokio::select! {
             finished_attempt = attempts.next() => finished_attempt,
             () = sleep(PARALLEL_ATTEMPT_DELAY), if settings.follows_primary() && servers.has_next() => None,
@@ -51,11 +47,9 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
         match finished_attempt {
             Some((Ok(session), server)) => {
                 servers.record_success(&server);
-                // If these settings follow the primary, the session will close itself once a later login finds the primary on another server.
                 return Ok(session.close_on_failover(settings, &server));
             }
             Some((Err(failure), server)) => {
-                // `record_failure` returns an error if an operator must fix the failure, so that the search should end.
                 if let Err(fatal) = servers.record_failure(&server, failure) {
                     fatal_failure.get_or_insert(fatal);
                 }
@@ -76,10 +70,7 @@ pub(super) fn probe_primary(settings: &Settings) -> BoxFuture<'_, ()> {
 async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let doing = format!("connecting to `{settings}`");
     let connected = async {
-        // This rewords a failure that shows the server to be a connection pooler.
         let explain_pooler = |failure| settings.explain_if_pooler(failure);
-        // If no connection pooler is allowed, the login sends a startup option that no pooler forwards. `REQUIRE_DIRECT_SQL` below fails
-        // unless that option has reached the server.
         let options = if settings.may_be_pooled { "" } else { DIRECT_OPTION };
         let logged_in = log_in(settings, application_name, options, &doing).await;
         let (client, connection) = logged_in.map_err(explain_pooler)?;
@@ -100,7 +91,7 @@ async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSe
     done.unwrap_or_else(|_| Err(connect_timeout_failure(settings, &doing)))
 }
 
-/// Builds the failure for a connection attempt that exceeded `connect_timeout`. `doing` begins the message.
+/// Builds the failure for a connection attempt that exceeded `connect_timeout`.
 pub(super) fn connect_timeout_failure(settings: &Settings, doing: &str) -> Failure {
     let seconds = settings.connect_timeout.as_secs();
     Failure::transient(format!("{doing}: no response within {seconds} s"))

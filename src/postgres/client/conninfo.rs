@@ -19,7 +19,8 @@ mod tests;
 use super::settings::is_libpq_key;
 use crate::config::PercentError;
 
-/// Connection parameters as libpq keys with their values. A later pair overrides an earlier one with the same key.
+/// Connection parameters as libpq keys with their values. A later pair overrides an earlier one
+/// with the same key, and so has the *effective* value.
 pub(super) type Pairs = Vec<(String, String)>;
 
 /// Why a connection string is invalid. The message never contains a part of the string that may be secret.

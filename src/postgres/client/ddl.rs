@@ -23,8 +23,8 @@ const OLDEST_TRANSACTIONS: &str = "\
 SELECT pid, xact_start, query FROM pg_stat_activity WHERE datname = current_database() ORDER BY xact_start LIMIT 5";
 
 impl SqlSession {
-    /// Runs `sql` as one transaction that waits 500 ms for a lock, and retries it for up to `timeout`.
-    /// `doing` describes the operation, and begins the message of a failure.
+    /// Runs `sql` as one transaction that waits `LOCK_TIMEOUT` for a lock, and retries it for up to
+    /// `timeout`.
     pub async fn ddl(&self, doing: &str, sql: &str, timeout: Duration) -> Result<(), Failure> {
         self.ddl_with_limits(doing, Limits::INHERITED, sql, timeout).await
     }

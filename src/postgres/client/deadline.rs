@@ -13,7 +13,7 @@ use super::limits::Limits;
 const DEFAULT_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The extra time that the server gets to report its own timeout.
 const GRACE: Duration = Duration::from_secs(5);
-/// The wait for a statement that has no timeout (`statement_timeout = 0`), which is one week.
+/// The wait for a statement that has no timeout (`statement_timeout = 0`).
 pub(super) const UNLIMITED_WAIT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Tracks the `statement_timeout` that the statements of one SQL session inherit.
@@ -61,8 +61,8 @@ impl Deadline {
     }
 }
 
-/// Returns the longest of `inherited` and the statement timeouts in `limits`. There can be two of those, if a string of several statements
-/// switches to a second timeout partway through (`Limits::followed_by`).
+/// Returns the longest of `inherited` and the statement timeouts in `limits`. There can be two of
+/// those; see [`Limits::followed_by`].
 fn longest_timeout(inherited: Duration, limits: Limits) -> Duration {
     let or_unlimited = |timeout: Duration| if timeout.is_zero() { UNLIMITED_WAIT } else { timeout };
     limits.statement_timeouts().map(or_unlimited).fold(inherited, Duration::max)
@@ -76,7 +76,6 @@ mod tests {
     fn the_deadline_follows_the_statement_timeout() {
         let deadline = Deadline::default();
         let wait_seconds = |limits| (deadline.response_timeout(limits) - GRACE).as_secs();
-        // `Limits::INHERITED` overrides nothing, so these limits set only `statement_timeout`.
         let timeout = |seconds| Limits::INHERITED.with_statement(Duration::from_secs(seconds));
 
         // A statement's own timeouts can lengthen the default of 30 s, but not shorten it.

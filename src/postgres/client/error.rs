@@ -2,8 +2,6 @@
 //!
 //! The text is never used for that, because it differs between versions and languages. If a SQLSTATE has several causes, as
 //! `undefined_object` does, the caller queries the catalog and builds a more precise failure itself.
-//!
-//! The parameter `doing` describes the operation that failed, such as "reading slot `orders`", and begins the message.
 
 use std::error::Error as StdError;
 use std::io;

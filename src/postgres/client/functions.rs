@@ -40,7 +40,7 @@ pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
     Ok(session.query_one("reading the timeline", sql, &[]).await?.get(0))
 }
 
-/// Terminates the server process `pid`. `doing` describes the operation, and begins the message of a failure.
+/// Terminates the server process `pid`.
 pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> Result<(), Failure> {
     session.query(doing, TERMINATE_BACKEND_SQL, &[&pid]).await.map(drop)
 }

@@ -72,7 +72,6 @@ fn assert_password_is_hidden(text: &str) {
 /// Parses `bytes` as a password file and as a service file. Each value that is found must survive being written and parsed again.
 pub fn libpq_files(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
-    // There is neither a separate password nor any environment variable.
     let settings =
         Settings::parse_with_environment("host=db user=relay dbname=shop", None, &|_| None);
     let settings = settings.expect("a connection string");

@@ -59,7 +59,6 @@ impl LoginHistory {
     pub(super) fn record_rejection_and_check_rotation(&self) -> bool {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
         let has_logged_in = self.last_server().is_some();
-        // `sabotage::max_wait` is a limit with which tests shorten long waits. It has no effect in production.
         has_logged_in && since.elapsed() < PASSWORD_ROTATION_GRACE.min(sabotage::max_wait())
     }
 }

@@ -1,11 +1,12 @@
 //! Defines the timeouts and planner settings that a caller of `SqlSession` can give a statement.
 //!
 //! A session derives both the server's settings and its own deadline from one [`Limits`], so the
-//! client never gives up on a statement that the server still allows to run.
+//! client never times out on a statement that the server still allows to run.
 
 use std::time::Duration;
 
-/// The server stores a timeout as a signed 32-bit number of milliseconds. This is a round number within that range, about 23 days.
+/// The server stores a timeout as a signed 32-bit number of milliseconds. This is a round number
+/// within that range.
 const MAX_TIMEOUT_MILLIS: u32 = 2_000_000_000;
 
 /// The settings that a statement overrides. It inherits all others from its open transaction or

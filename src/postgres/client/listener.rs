@@ -27,12 +27,10 @@ pub async fn listen(
 ) -> Result<Option<SqlSession>, Failure> {
     let settings = &password::with_current_password(settings).await?;
     let mut servers = Servers::new(settings);
-    // `try_next` fails once no server is left. `record_failure` fails if the search must end early, as after a wrong password.
     loop {
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&notified)).await {
             Ok(session) => {
-                // The session will close itself if another connection finds that a different server has become the primary.
                 return Ok(session.map(|session| session.close_on_failover(settings, &server)));
             }
             Err(failure) => servers.record_failure(&server, failure)?,
@@ -49,8 +47,6 @@ async fn listen_on(
 ) -> Result<Option<SqlSession>, Failure> {
     let doing = format!("listening on `{settings}`");
     let listening = async {
-        // `DIRECT_OPTION` is a startup option that serves to detect a pooler. A pooler does not forward it, and `REQUIRE_DIRECT_SQL` below
-        // fails unless the server has received it.
         let (client, mut connection) =
             log_in(settings, application_name, DIRECT_OPTION, &doing).await?;
         let session = SqlSession::start(client, async move {
@@ -62,7 +58,6 @@ async fn listen_on(
             Ok(())
         });
 
-        // The server must match `target_session_attrs`.
         session.check_server_role(&doing, settings).await?;
         let channel = escape_identifier(channel);
         let listen =

@@ -1,7 +1,7 @@
 //! Opens the socket of an SQL session, negotiates TLS and logs in.
 //!
-//! TLS is negotiated here and not by tokio-postgres, so that it behaves as in libpq and as on replication connections. The
-//! parameter `doing` describes the operation, and begins the message of a failure.
+//! TLS is negotiated here and not by tokio-postgres, so that it behaves as in libpq and as on
+//! replication connections.
 //!
 //! The submodule `stream` wraps the plain or encrypted socket for tokio-postgres, and enforces libpq's `require_auth` on it.
 
@@ -54,20 +54,17 @@ impl AttemptFailure {
 
 /// Connects and logs in. `options` is appended to the startup options of `settings`.
 ///
-/// If the first attempt fails, a second one may follow, the *fallback*. `sslmode=prefer` tries TLS first and falls back to plaintext, and
-/// `sslmode=allow` does the opposite.
+/// If the first attempt fails, a second one may follow; see [`Fallback`].
 pub(super) async fn log_in(
     settings: &Settings,
     application_name: &str,
     options: &str,
     doing: &str,
 ) -> Result<LoggedIn, Failure> {
-    // Warnings about the connection settings are logged only at the first login.
     settings.warnings.log();
     let config = client_config(settings, application_name, options);
     let deadline = Instant::now() + settings.connect_timeout;
 
-    // The constructors of `Fallback` return the failure if it permits no second attempt.
     let fallback = match Box::pin(attempt_login(settings, &config, deadline, doing)).await {
         Ok(logged_in) => return Ok(logged_in),
         Err(AttemptFailure::Handshake(failure)) => Fallback::after_handshake(settings, failure)?,
@@ -136,7 +133,6 @@ async fn open_socket(
     doing: &str,
 ) -> Result<SqlSocket, Failure> {
     let owned_settings = settings.clone();
-    // `dial` passes each socket to a callback before it connects. An SQL session has nothing to do there, so the callback is empty.
     let socket =
         run_blocking(move || dial(&owned_settings, deadline, |_unconnected_socket| ())).await?;
     let async_socket = socket.set_nonblocking(true).and_then(|()| match settings.host {
@@ -148,8 +144,9 @@ async fn open_socket(
     })
 }
 
-/// Asks the server for TLS with an SSLRequest, and returns whether a TLS handshake must follow. No request is sent if this attempt uses no
-/// TLS, or with `sslnegotiation=direct`, where the handshake starts at once.
+/// Asks the server for TLS with an SSLRequest, and returns whether a TLS handshake must follow. No
+/// request is sent if this attempt uses no TLS, or with `sslnegotiation=direct`, where the
+/// handshake starts immediately.
 async fn request_tls(settings: &Settings, socket: &mut SqlSocket) -> Result<bool, Failure> {
     if !tls::should_request(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);

@@ -36,7 +36,7 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    /// Queries the properties of the connected server. `doing` describes the operation, such as "connecting to …", for a failure's message.
+    /// Queries the properties of the connected server.
     pub(super) async fn detect(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
         let rows = session.query_text_rows(doing, Limits::INHERITED, SERVER_PROPERTIES_SQL).await?;
         let is_true = |column: usize| rows.first().and_then(|row| row.get(column)) == Some("t");

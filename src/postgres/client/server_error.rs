@@ -1,8 +1,8 @@
 //! Redacts PostgreSQL's errors, so that no row data reaches a log or a failure. Every server error passes through here.
 //!
-//! A message that may quote a row is replaced by the name of its error condition. The decision uses the SQLSTATE and the
-//! error's origin, because texts differ between versions and languages. A *frame* is a line of the error's `CONTEXT` that
-//! names a running function. The parameter `doing` is the relay's own description of the operation that failed.
+//! A message that may quote a row is replaced by the name of its error condition. The decision uses
+//! the SQLSTATE and the error's origin, because texts differ between versions and languages. A
+//! *frame* is a line of the error's `CONTEXT` that names a running function.
 
 use tokio_postgres::error::{DbError, Severity};
 

@@ -1,9 +1,7 @@
 //! Chooses among the servers of a connection string, for both SQL and replication connections.
 //!
-//! [`Servers`] yields them in the order in which to try them, and combines their failures. A server is suitable if its role,
-//! primary or standby, matches `target_session_attrs`.
-//! The settings' *login history*, which their clones share, records the server of the last successful login, and since when
-//! the password has been rejected.
+//! [`Servers`] yields them in the order in which to try them, and combines their failures. A server
+//! is suitable if its role, primary or standby, matches `target_session_attrs`.
 
 use super::history::LoginHistory;
 use super::passfile;
@@ -140,8 +138,7 @@ impl Servers {
     /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a failure that an operator must
     /// fix, such as a wrong password, is not hidden by trying the next server.
     pub fn record_failure(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
-        // A password may be rejected briefly while it is rotated, so that failure is retried. `record_rejection_and_check_rotation` returns
-        // true if an earlier login has succeeded and the rejections began only recently.
+        // A password may be rejected briefly while it is rotated, so that failure is retried.
         let can_password_change = server
             .password_source
             .as_ref()

@@ -1,8 +1,7 @@
 //! Provides [`SqlSession`], the connection on which the backend runs everything except replication.
 //!
-//! Every request has a client-side deadline, after which the connection is closed. The parameter `doing` describes the
-//! operation, such as "reading the timeline", and begins the message of a failure. Failures are classified by SQLSTATE.
-//! [`Limits`] override a statement's timeouts and planner settings, and `Limits::INHERITED` overrides nothing.
+//! Every request has a client-side deadline, after which the connection is closed. Failures are
+//! classified by SQLSTATE.
 //!
 //! A connection pooler may run each transaction on a different server session. This has two consequences:
 //!
@@ -53,8 +52,8 @@ pub struct SqlSession {
     closed: watch::Sender<Option<Failure>>,
     /// Tracks the server's statement timeouts, from which the client's deadlines are derived.
     deadline: Deadline,
-    /// The settings that list all servers, with which a slow query looks for a new primary. This is `None` unless the connection string has
-    /// several servers and requires the primary.
+    /// The settings that list all servers, with which a slow query looks for a new primary. This is
+    /// `None` unless [`Settings::follows_primary`] holds.
     cluster: Option<Box<Settings>>,
     /// The statements that start each transaction, if the session may be pooled.
     preamble: Option<String>,
@@ -194,8 +193,8 @@ impl SqlSession {
         limit: Duration,
         response: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
-        // This future never completes. If a probe finds a new primary, the task from `close_on_failover` closes the connection, which makes
-        // `response` fail.
+        // This future never completes. If the search finds a new primary, the task from
+        // `close_on_failover` closes the connection, which makes `response` fail.
         let look_for_primary = async {
             let Some(cluster) = &self.cluster else { return pending::<()>().await };
             for attempt in (0..u32::MAX).cycle() {

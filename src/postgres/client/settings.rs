@@ -108,8 +108,6 @@ impl Settings {
     ) -> Result<Self, Failure> {
         let explicit = conninfo::parse_pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
-        // An unknown key is *printable* if it cannot be part of a password, so that the error may name it. `keys::check` below rejects any
-        // other unknown key.
         if let Some(key) = conninfo::printable_unknown_key(&explicit) {
             let is_printable = true;
             return Err(keys::unknown_key_failure(key, is_printable));

@@ -29,8 +29,8 @@ impl SessionTarget {
         Self::PreferStandby,
     ];
 
-    /// Returns the target for a connection string that sets none. Among several servers, the relay needs the primary, because it
-    /// cannot write its state on a standby.
+    /// Returns the value for a connection string that sets none. Among several servers, the relay
+    /// needs the primary, because it cannot write its state on a standby.
     pub(super) const fn default_for(has_several_hosts: bool) -> Self {
         if has_several_hosts { Self::Primary } else { Self::Any }
     }
@@ -53,7 +53,7 @@ impl SessionTarget {
         })
     }
 
-    /// Returns whether a server with these properties matches the target.
+    /// Returns whether a server with these properties has the required role.
     pub(super) const fn accepts(self, is_standby: bool, is_read_only: bool) -> bool {
         match self {
             Self::Any | Self::PreferStandby => true,
@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn each_target_accepts_what_libpq_accepts() {
-        // Each case says whether the target accepts a writable primary, a read-only primary and a standby.
+        // Each case says whether the value accepts a writable primary, a read-only primary and a
+        // standby.
         for (target, accepted) in [
             ("any", [true, true, true]),
             ("read-write", [true, false, false]),

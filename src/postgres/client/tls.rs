@@ -30,8 +30,7 @@ const TLS_FAILURE_CODE: &str = "TLS";
 /// The name of PostgreSQL's protocol in ALPN, which direct TLS requires.
 const ALPN_PROTOCOL: &[u8] = b"postgresql";
 
-/// Returns whether this connection attempt requests TLS. `sslmode=allow` starts without TLS. If the server rejects that, [`Fallback`] makes
-/// a second attempt with the mode changed to `prefer`, which does request it.
+/// Returns whether this connection attempt requests TLS. `sslmode=allow` starts without TLS.
 pub fn should_request(settings: &Settings) -> bool {
     !matches!(settings.encryption.mode, SslMode::Disable | SslMode::Allow)
 }

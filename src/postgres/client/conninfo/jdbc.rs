@@ -27,9 +27,7 @@ const IGNORED: &str = "\
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     // Without `//`, the URL names only a database on the local host.
     let rest = rest.strip_prefix("//").map_or_else(|| format!("localhost/{rest}"), str::to_owned);
-    // `split` returns the login, hosts and database as `pairs`, and the parameters after the `?` as `query`. An `@` after the `?` is
-    // ambiguous: it may be in a parameter (`?user=a@b`), or end a password that contains a `?` (`me:pa?ss@host`). So `split` accepts such a
-    // URL only if `is_known_parameter` recognizes all of its parameters.
+    // An `@` after the `?` is accepted only if all parameters are known; see `Url::split`.
     let Url { mut pairs, query } = Url::split(&rest, is_known_parameter)?;
     for parameter in query {
         // A bare `ssl` is `ssl=true`.
@@ -80,8 +78,8 @@ fn take_ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
         Some("true") => true,
         Some(_) => return Err(ConninfoError::UnsupportedValue("`ssl` must be true or false")),
     };
-    // `effective_value` returns the last value of a key. `sslfactory` names the Java class that verifies the server's certificate, and
-    // defaults to `LibPQFactory`.
+    // `sslfactory` names the Java class that verifies the server's certificate, and defaults to
+    // `LibPQFactory`.
     let mode = effective_value(pairs, "sslmode").map(str::to_ascii_lowercase);
     let factory = take_value(pairs, "sslfactory");
     let factory = factory.as_deref().map(|it| it.trim_start_matches("org.postgresql.ssl."));

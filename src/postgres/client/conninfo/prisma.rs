@@ -1,6 +1,4 @@
 //! Translates the parameters that the Prisma ORM adds to a PostgreSQL URL, so that the relay can use an application's URL.
-//!
-//! [`Pairs`] are connection parameters with their values. If a key is repeated, its last value is the *effective* one.
 
 use super::{ConninfoError, Pairs, effective_value, take_value};
 

@@ -14,8 +14,7 @@ const IGNORED: [&str; 4] = [
 
 /// Parses `rest`, the part of the URL after `://`.
 pub(super) fn parse_pairs(rest: &str) -> Result<Pairs, ConninfoError> {
-    // An `@` after the `?` may belong to a value, as in `?user=me@corp`, or may end a password that contains an unescaped `?`. `Url::split`
-    // therefore accepts it only if all keys in the query are known.
+    // An `@` after the `?` is accepted only if all keys in the query are known; see `Url::split`.
     let is_parameter = |key: &str| is_libpq_key(key) || key == "ssl" || IGNORED.contains(&key);
     let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
     let mut hosts = Vec::new();

@@ -56,7 +56,6 @@ pub(super) fn verify(settings: &Settings, tls: &SslRef) -> Result<(), Failure> {
 /// Releases before 0.3.0 used webpki, and the certificates that they accepted must keep working. Unlike OpenSSL, it does not
 /// treat a certificate that has its CA's subject as self-signed. This check ignores revocation lists.
 fn verify_with_webpki(encryption: &Encryption, tls: &SslRef) -> Option<()> {
-    // The string names the setting in error messages.
     let roots = match &encryption.root_cert {
         Some(path) => file_roots("sslrootcert", path),
         None => system_roots("sslrootcert"),

@@ -71,8 +71,7 @@ fn handshake_rejected(settings: &Settings, cause: io::Error, fix: Option<&str>) 
 pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
     let failure =
         Failure::transient(handshake_failure_message(settings)).code(TLS_FAILURE_CODE).cause(cause);
-    // A direct handshake starts without an SSLRequest (`sslnegotiation=direct`). Older servers do not understand that, and
-    // just close the connection.
+    // Older servers do not understand a direct handshake, and just close the connection.
     match settings.encryption.is_direct {
         true => failure.fix("before PostgreSQL 17, use `sslnegotiation=postgres`"),
         false => failure,

@@ -1,5 +1,5 @@
-//! Decides whether a failed connection under `sslmode=prefer` or `allow` gets a second attempt, to the same server but
-//! with the other choice of encryption. SQL sessions and replication connections both use it.
+//! Decides whether a failed connection under `sslmode=prefer` or `allow` gets a second attempt, to
+//! the same server but with the other choice of encryption.
 
 use tracing::{debug, warn};
 
@@ -87,7 +87,6 @@ mod tests {
     fn after_login(mode: &str, was_encrypted: bool, code: &str) -> Option<Fallback> {
         let text = format!("host=db user=relay sslmode={mode}");
         let separate_password = None;
-        // The settings come from the connection string alone, without any environment variable.
         let settings =
             Settings::parse_with_environment(&text, separate_password, &|_| None).unwrap();
         Fallback::after_login(&settings, was_encrypted, Failure::fixable("first").code(code)).ok()
