@@ -14,8 +14,7 @@
 //!  socket (TCP, unix; pacing) ─▶ encrypted (TLS) ─▶ connection (startup, SCRAM, queries) ─▶ stream (CopyBoth)
 //! ```
 //!
-//! `protocol` parses each of the server's messages into a [`Frame`]. [`Identity`] is the result of `IDENTIFY_SYSTEM`, and a
-//! [`FillOutcome`] says whether a read has received data, timed out, or found the window full.
+//! `protocol` parses each of the server's messages into a [`Frame`].
 
 pub mod quote;
 pub mod rows;

@@ -88,7 +88,6 @@ impl Connection {
         application_name: &str,
         wal_sender_timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
-        // This fetches the current password, which may have been rotated.
         let settings = &settings.with_current_password_blocking()?;
         let mut servers = Servers::new(settings);
         loop {
@@ -138,7 +137,6 @@ impl Connection {
             ))
         })?;
 
-        // `target_session_attrs` may require a certain server role, such as a primary.
         if settings.needs_role_check() {
             let row = connection.query("query the server role", SERVER_ROLE_SQL)?.concat();
             let field = |index: usize| row.get(index)?.as_deref();
@@ -176,17 +174,18 @@ impl Connection {
         identity().ok_or_else(|| Failure::transient("invalid response to IDENTIFY_SYSTEM"))
     }
 
-    /// Measures the round-trip time to the server, and tunes the socket's *read pacing* to it. Pacing means that the socket pauses between
-    /// reads, so that each read returns more data. The time is measured with empty queries, because TCP's own estimate reaches only as far
-    /// as the first proxy.
+    /// Measures the round-trip time to the server, and tunes the socket's read pacing to it. The
+    /// time is measured with empty queries, because TCP's own estimate reaches only as far as the
+    /// first proxy.
     pub fn tune_read_pacing(&mut self) -> Result<(), Failure> {
         let mut shortest = Duration::MAX;
         for ping in 0..ROUND_TRIP_SAMPLES {
             let sent = Instant::now();
             self.query("measure the round-trip time", "")?;
             shortest = shortest.min(sent.elapsed());
-            // The exact time matters only for a server that is not far beyond `MAX_NEARBY_ROUND_TRIP`. If two samples both take
-            // over 20 times as long, more samples would only delay the start.
+            // The exact time matters only for a server that is not far beyond
+            // `MAX_NEARBY_ROUND_TRIP`. If two samples both take many times as long, more samples
+            // would only delay the start.
             let is_clearly_distant = shortest > MAX_NEARBY_ROUND_TRIP * 20;
             if ping > 0 && is_clearly_distant {
                 break;

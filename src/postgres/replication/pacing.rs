@@ -1,7 +1,8 @@
 //! Decides how long the replication socket pauses before each read. It does no I/O and reads no clock.
 //!
-//! In this module, *window* means the TCP receive window. The walsender sends each pgoutput message separately. While the
-//! window is open, each becomes a packet, which costs the server more than decoding the row. While the window is full,
+//! In this module and its submodule, *window* means the TCP receive window, not the relay's memory
+//! window. The walsender sends each pgoutput message separately. While the window is open, each
+//! becomes a packet, which costs the server more than decoding the row. While the window is full,
 //! the server's kernel coalesces them. There are therefore two strategies for reading a backlog:
 //!
 //! - *Filling* uses a small window, and pauses long enough to let it fill. It suits only a nearby server.
@@ -35,9 +36,9 @@ pub(super) const MAX_NEARBY_ROUND_TRIP: Duration = Duration::from_micros(500);
 pub(super) const MIN_WINDOW_BYTES: usize = 96 * 1024;
 /// The TCP maximum segment size to request, in place of loopback's default of 64 KiB.
 ///
-/// A sender whose segment does not fit into the rest of the window waits for a larger window, and a receiver announces
-/// only a window that has doubled (RFC 9293, section 3.8.6.2). With few segments per window, both would wait until the
-/// sender probes after 200 ms.
+/// A sender whose segment does not fit into the rest of the window waits for a larger window, and a
+/// receiver announces only a window that has doubled (RFC 9293, section 3.8.6.2). With few segments
+/// per window, both would wait until the sender's persist timer expires after 200 ms.
 pub(super) const MAX_SEGMENT_BYTES: u32 = 8 * 1024;
 const _: () = assert!(MIN_WINDOW_BYTES >= 8 * MAX_SEGMENT_BYTES as usize, "few segments stall");
 
@@ -139,7 +140,8 @@ impl WindowFill {
         if let Some((began, bytes)) = self.cycle.replace((now, 0)) {
             let elapsed = now - began;
             if self.selector.should_fill_window() {
-                // The pause moves towards the one that would yield the target, by at most a factor of two per cycle.
+                // The pause moves towards the one that would yield `TARGET_BYTES_PER_PAUSE`, by at
+                // most a factor of two per cycle.
                 let ideal = elapsed.mul_f64(TARGET_BYTES_PER_PAUSE as f64 / bytes.max(1) as f64);
                 let damped = ideal.clamp(self.pause / 2, self.pause * 2);
                 self.pause = damped.clamp(TCP_SHORT_PAUSE, MAX_FILL_PAUSE);

@@ -77,7 +77,6 @@ impl Frame {
             Some(b'k') if length >= KEEPALIVE_BYTES => {
                 bytes.advance(1);
                 let wal_end = Lsn::new(bytes.get_u64());
-                // The send time is skipped here, and read by `sent_micros`.
                 bytes.advance(8);
                 Ok(Self::Keepalive { wal_end, reply_requested: bytes.get_u8() != 0 })
             }

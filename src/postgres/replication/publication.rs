@@ -4,10 +4,16 @@
 //! would let the relay confirm past it. The relay therefore confirms nothing before it has checked the catalogs
 //! (guarantee 2 in docs/internals/guarantees.md).
 //!
-//! - `coverage` reads the catalogs, and lists what the publication lacks.
+//! - `coverage` reads the catalogs, and lists the publication's *omissions*: what it fails to
+//!   stream.
 //! - `family` has the rules by which a publication covers a table, which also depend on the table's ancestors and children.
 //! - `patterns` expands the configured name patterns into the tables that match them.
-//! - `stranger` identifies a streamed table that has outbox columns, but a name that is not configured.
+//! - `stranger` identifies a streamed table that has outbox columns, but a name that is not
+//!   configured.
+//!
+//! - A publication *lists* a table if it has an *entry* for the table or its schema: a row of
+//!   `pg_publication_rel` or `pg_publication_namespace`. A table is *included* if the publication
+//!   applies to it or to an ancestor, and *published* if its rows are streamed under its own name.
 
 mod family;
 mod patterns;
@@ -112,8 +118,8 @@ pub fn create_as_administrator_fix(script: &str) -> String {
     format!("as an administrator: `{statement}`")
 }
 
-/// Returns a pair for each table and each operation that the relay *watches* on that table. An update, delete or truncate is watched
-/// unless the table's `on_update`, `on_delete` or `on_truncate` is `ignore`.
+/// Returns a pair for each table and each operation whose `on_update`, `on_delete` or `on_truncate`
+/// is not `ignore`.
 fn watched_operations(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
     let with_each_operation =
         |table| Operation::ALL.into_iter().map(move |operation| (table, operation));

@@ -1,5 +1,4 @@
-//! Provides SQL for the code that scans, identifies or changes rows of the application's tables: backfills, parking,
-//! status columns and retention.
+//! Provides SQL for the code that scans, identifies or changes rows of the application's tables.
 
 use super::quote::{TableName, literal};
 use crate::postgres::client::SqlSession;

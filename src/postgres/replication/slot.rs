@@ -1,10 +1,11 @@
-//! Describes, creates and drops replication slots, for `init`, the preflight and the sources.
+//! Describes, creates and drops replication slots.
 //!
 //! Creating a slot waits for every transaction that is open at that moment, so [`waited_for`] finds and logs those transactions meanwhile.
 //!
-//! The module also defines *tagged* positions. WAL records are aligned to 8 bytes, so the relay can confirm a position 1 or
-//! 2 bytes before an aligned one, and the stream still resumes with the same transaction. A new slot never starts at such a position, so a
-//! tag proves to the next process that a relay last moved the slot.
+//! The module also computes tagged positions. WAL records are aligned to 8 bytes, so the relay can
+//! confirm a position 1 or 2 bytes before an aligned one, and the stream still resumes with the
+//! same transaction. A new slot never starts at such a position, so a tag proves to the next
+//! process that a relay last moved the slot.
 //!
 //! The usual tag is 1 byte short. A tag of 2 bytes also says that the relay has confirmed events without storing their receipts.
 
@@ -218,8 +219,8 @@ pub async fn create(
     let pid: i32 = backend.get(0);
     let version: i32 = backend.get(1);
 
-    // The server enforces the timeout, so that a half-created slot cannot outlive the relay. Zero disables a timeout.
-    // `Limits::INHERITED` keeps the SQL session's values for all other timeouts.
+    // The server enforces the timeout, so that a half-created slot cannot outlive the relay. Zero
+    // disables a timeout.
     let nonzero_timeout = timeout.max(Duration::from_millis(1));
     let limits = Limits::INHERITED.with_statement(nonzero_timeout).with_lock(Duration::ZERO);
     session.set_limits(&error_context, limits).await?;
@@ -316,7 +317,6 @@ pub fn create_on_replication_connection(
         loop {
             log_timer.tick().await;
             let Ok(watcher) = connect(&settings, &watcher_name).await else { continue };
-            // `None` means that the query has failed, after which the outer loop connects again.
             while find_and_log_blockers(&watcher, &slot, pid).await.is_some() {
                 log_timer.tick().await;
             }
@@ -378,7 +378,7 @@ pub async fn count_events(
         options.extend(["origin", "none"]);
     }
 
-    // The first 1,000 changes usually contain an event. Only if they do not is the whole slot decoded.
+    // The first changes usually contain an event. Only if they do not is the whole slot decoded.
     for max_changes in [Some(1000_i32), None] {
         let error_context = "counting pending events in the slot";
         let row = session

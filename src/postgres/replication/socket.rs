@@ -1,7 +1,6 @@
 //! Provides the blocking socket of the replication connection, with optional TLS on top.
 //!
-//! Reads are [paced](super::pacing): the socket may sleep briefly first, so that one read returns many messages. Pacing
-//! happens below TLS, where each read is one system call.
+//! Reads are [paced](super::pacing). Pacing happens below TLS, where each read is one system call.
 
 use std::io::{self, Read, Write};
 use std::thread;
@@ -69,7 +68,6 @@ impl Socket {
         self.buffer_bytes = Some(bytes);
         debug!(?round_trip, buffer = bytes, "measured the replication connection");
         if has_small_segments && round_trip <= MAX_NEARBY_ROUND_TRIP {
-            // The pacer may now choose pauses that are long enough for the window to fill.
             self.pacer.enable_window_filling(round_trip);
         }
     }
@@ -125,8 +123,7 @@ impl Write for Socket {
 pub(super) struct Transport {
     pub(super) socket: Socket,
     pub(super) tls: Option<BufferedTls>,
-    /// This is set if a first connection has failed its TLS handshake, and this transport is the second attempt, without TLS. It gives
-    /// the login the settings of the second attempt, and the failure of the first.
+    /// This is set if the transport is the second attempt, without TLS, after a failed handshake.
     pub(super) fallback: Option<Box<Fallback>>,
 }
 
@@ -177,7 +174,6 @@ mod tests {
     fn writes_during_a_linger_pause_are_read_together() {
         let (client, mut server) = UnixStream::pair().unwrap();
         let mut socket = Socket::new(client.into()).unwrap();
-        // In this mode, a read waits for the given time to collect several commits.
         socket.pacer.set_mode(PacingMode::Linger(Duration::from_millis(200)));
         let mut read = move || {
             let mut buffer = [0; 16];

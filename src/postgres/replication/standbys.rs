@@ -1,5 +1,5 @@
-//! Checks the other hosts of the connection string: whether the slot would survive their promotion, and whether one of
-//! them is a second primary. The slot monitor and `check` report the results. A *standby* is a database server here.
+//! Checks the other hosts of the connection string: whether the slot would survive their promotion,
+//! and whether one of them is a second primary. A *standby* is a database server here.
 
 use std::time::Duration;
 

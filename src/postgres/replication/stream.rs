@@ -1,10 +1,11 @@
-//! Runs the streaming (CopyBoth) phase of a replication connection for the WAL reader: receives *frames*, which are the
-//! server's protocol messages, and sends status updates.
+//! Runs the streaming (CopyBoth) phase of a replication connection: receives [`Frame`]s, and sends
+//! status updates.
 //!
-//! Bytes are read into a *chunk*, a buffer of 64 KiB or the size of one large frame. Frames are returned as slices of it,
-//! and only an incomplete frame at its end is copied, into the next chunk. Each chunk is reserved in the [`Window`] before
-//! it is allocated, so nothing is read while the window is full. An oversized frame is never buffered whole: an
-//! [`OversizedMessageReader`] consumes it in pieces, and discards its large values.
+//! Bytes are read into a *chunk*, a buffer of `CHUNK_BYTES` or the size of one large frame. Frames
+//! are returned as slices of it, and only an incomplete frame at its end is copied, into the next
+//! chunk. Each chunk is reserved in the [`Window`] before it is allocated, so nothing is read while
+//! the window is full. An oversized frame is never buffered whole: an [`OversizedMessageReader`]
+//! consumes it in pieces, and discards its large values.
 
 mod oversized;
 

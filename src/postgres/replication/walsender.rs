@@ -1,7 +1,7 @@
 //! Inspects the relay's walsender, and the settings that affect it, through an ordinary SQL session.
 //!
-//! The WAL guard, the preflight and the slot monitor use it to tell whether the walsender is busy decoding, and whether
-//! the server would treat the relay as a synchronous standby.
+//! It finds out whether the walsender is busy decoding, and whether the server would treat the
+//! relay as a synchronous standby.
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;

@@ -39,8 +39,7 @@ const FIXED_SESSION_SETTINGS: [(&str, &str); 11] = [
 impl Connection {
     /// Logs in with `parameters`, which are the `application_name` and an optional `wal_sender_timeout`.
     ///
-    /// Under `sslmode=prefer` and `allow`, a failed login may get a *fallback*: one more attempt on a new transport, with
-    /// TLS switched off or on.
+    /// A failed login may get one more attempt; see [`Fallback`].
     pub(super) fn log_in(
         &mut self,
         settings: &Settings,
@@ -56,7 +55,6 @@ impl Connection {
 
         let Err(failure) = self.start_up(settings, parameters, deadline) else { return Ok(()) };
         let used_tls = self.transport.tls.is_some();
-        // This returns `failure` as the error if no fallback applies.
         let fallback = Fallback::after_login(settings, used_tls, failure)?;
         let second_attempt =
             open::open_without_fallback(&fallback.settings, deadline).and_then(|transport| {

@@ -19,8 +19,8 @@ pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, 
     match open_without_fallback(settings, deadline)? {
         Ok(transport) => Ok(transport),
         Err(failure) => {
-            // If `sslmode` forbids plaintext, `?` returns the handshake's failure. Otherwise `fallback` stores that failure, so that it can
-            // still be reported if the unencrypted attempt fails too.
+            // `fallback` keeps the handshake's failure, so that it can still be reported if the
+            // unencrypted attempt fails too.
             let fallback = Box::new(Fallback::after_handshake(settings, failure)?);
             match Socket::connect(settings, deadline) {
                 Ok(socket) => Ok(Transport { socket, tls: None, fallback: Some(fallback) }),

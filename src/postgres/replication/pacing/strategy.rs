@@ -1,8 +1,8 @@
 //! Chooses the faster of the two strategies with which the replication socket paces its reads of a backlog.
 //!
-//! *Filling* pauses until the TCP receive window is full, so that the server coalesces messages. It is slower than *short
-//! pauses* if the server or a proxy has a small send buffer, because the walsender then blocks during each pause. The
-//! selector therefore alternates between two phases:
+//! Filling is slower than short pauses if the server or a proxy has a small send buffer, because
+//! the walsender then blocks during each pause. The selector therefore alternates between a normal
+//! phase and a *strategy probe*:
 //!
 //! | Phase | Strategy | Lasts | Ends by |
 //! |---|---|---|---|
@@ -32,7 +32,6 @@ impl Default for StrategySelector {
     fn default() -> Self {
         Self {
             prefers_filling: true,
-            // The first probe starts after one second.
             probe_interval: MAX_PROBE_INTERVAL / 8,
             baseline_rate: None,
             phase_bytes: 0,
@@ -64,7 +63,6 @@ impl StrategySelector {
         self.phase_bytes = 0;
         self.phase_elapsed = Duration::ZERO;
         let Some(baseline_rate) = self.baseline_rate.take() else {
-            // The normal phase has ended, and a probe begins.
             self.baseline_rate = Some(rate);
             return;
         };

@@ -36,7 +36,6 @@ impl Message {
             b'T' => body("Truncate").parse_with(truncate),
             b'O' => body("Origin").parse_with(origin),
             b'M' | OMITTED_MESSAGE_TAG => {
-                // The replication client discards the content of an oversized message, and changes its `M` to `OMITTED_MESSAGE_TAG`.
                 let has_content = kind == b'M';
                 body("Message").parse_with(|body| logical_message(body, has_content))
             }
@@ -48,9 +47,10 @@ impl Message {
         }
     }
 
-    /// Decodes a message within a *block*: the part of a running transaction that is sent between a Stream Start and a Stream Stop.
-    /// Only Stream Stop (`E`) and Origin (`O`) are parsed. The other messages have an additional transaction ID there, which `decode` does
-    /// not expect. Each is returned as [`Streamed::Content`], which carries none of its data.
+    /// Decodes a message between a Stream Start and a Stream Stop. Only Stream Stop (`E`) and
+    /// Origin (`O`) are parsed. The other messages have an additional transaction ID there, which
+    /// `decode` does not expect. Each is returned as [`Streamed::Content`], which carries none of
+    /// its data.
     pub fn decode_in_block(bytes: Bytes) -> Result<Self, DecodeError> {
         match bytes.first() {
             Some(b'E' | b'O') => Self::decode(bytes),

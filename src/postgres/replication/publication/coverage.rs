@@ -1,5 +1,5 @@
-//! Determines from the catalogs whether a publication *covers* the configured tables: streams all rows and columns that
-//! the relay needs. An *omission* is something that it lacks. The preflight reports omissions, and `init` repairs some.
+//! Determines from the catalogs whether a publication covers the configured tables, and lists its
+//! omissions.
 //!
 //! - `facts` reads what the catalogs say about one relation, and derives which of its rows and columns are streamed.
 //! - `table` holds that result, a `TableCoverage`, and words its omissions and their fixes.
@@ -72,7 +72,6 @@ pub async fn coverage(
     let published: Vec<String> = row.map(|row| row.get(0)).unwrap_or_default();
     let publishes = |operation: &str| published.iter().any(|published| published == operation);
 
-    // Check the publication's own options.
     if !exists {
         let message = format!("publication `{publication}` does not exist");
         coverage.omissions.push(Failure::definite(message).fix(format!("`{INIT}`")));
@@ -85,7 +84,6 @@ pub async fn coverage(
     } else if let Some((table, operation)) =
         watched_operations(source).find(|(_, operation)| !publishes(operation.name()))
     {
-        // A table *watches* an operation if its `on_update`, `on_delete` or `on_truncate` is not `ignore`.
         let table = TableName::from(table);
         let operation = operation.name();
         let message = format!(
@@ -106,7 +104,6 @@ pub async fn coverage(
         coverage.corrected_publish_option = Some(required_operations(source).join(", "));
     }
 
-    // Check each configured table.
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let relations = read_relation_facts(session, &names, publication).await?;
     // `relations` also has the inheritance children, for which `child` is set. They are checked afterwards. `index` is the position in
@@ -135,8 +132,8 @@ pub async fn coverage(
         {
             coverage.omissions.push(Failure::fixable(format!("table `{name}` {problem}")).fix(fix));
         }
-        // A *restriction* is a row filter or a column list. Only those of the user are reported, so a shard's table is left out: it always
-        // has the `filter` that pgoutbox generated.
+        // Only the user's row filters and column lists are reported, so a shard's table is left
+        // out: it always has the `filter` that pgoutbox generated.
         if filter.is_none()
             && let Some(restriction) = table_coverage.restriction()
         {
@@ -183,7 +180,6 @@ impl Coverage {
             return Some((problem, format!("`{CHECK}` names the cause")));
         }
 
-        // An *unlisted* table only needs to be added to the publication.
         if table_coverage.is_unlisted() {
             self.unlisted.push((name.clone(), filter.cloned()));
             // The usual fix is a plain `ADD TABLE`. A shard needs `init` instead, which also adds the row filter.

@@ -1,11 +1,10 @@
 //! Defines the rules by which a publication covers a table, as pure functions of catalog rows.
 //!
-//! A table is *listed* if the publication has an *entry* for it or for its schema: a row of `pg_publication_rel` or
-//! `pg_publication_namespace`. In a publication of all tables, an entry excludes the table instead.
+//! In a publication of all tables, an entry excludes its table instead of listing it.
 //!
-//! `coverage` uses these rules to report what a publication omits now. `table::catalog` uses them for a table's *fingerprint*,
-//! which the relay stores in order to notice that the publication has changed. Its format must stay the same, or an upgrade would
-//! start a backfill of every table.
+//! The rules also yield a table's *fingerprint*, which the relay stores in order to notice that the
+//! publication has changed. Its format must stay the same, or an upgrade would start a backfill of
+//! every table.
 
 use std::iter::once;
 

@@ -167,7 +167,7 @@ async fn describe_rows_in_slot(
          FROM pg_logical_slot_peek_binary_changes({copy}, NULL, {MAX_DECODED_MESSAGES}, 'proto_version', '1', 'publication_names', {publication})"
     );
 
-    // The count only improves an error message, so it gets a statement timeout of one second.
+    // The count only improves an error message, so it gets a short statement timeout.
     let limits = Limits::INHERITED.with_statement(Duration::from_secs(1));
     let found =
         session.query_text_rows("counting rows in the slot", limits, &sql).await.ok()?.pop()?;

@@ -193,8 +193,7 @@ impl OversizedMessageReader {
     }
 }
 
-/// Returns a logical message without its content. Its type byte `M` becomes `OMITTED_MESSAGE_TAG`, which tells the decoder that no
-/// content follows the length.
+/// Returns a logical message without its content. Its type byte becomes `OMITTED_MESSAGE_TAG`.
 ///
 /// Returns `None` if the prefix is longer than any that can be configured, because such a message cannot be an event.
 fn shorten_logical_message(message: &[u8]) -> Option<impl Iterator<Item = u8>> {
@@ -279,7 +278,6 @@ mod tests {
         for size in [1, 7, 4096, message.len()] {
             let Ok(Frame::Data(short)) = read_in_pieces(&message, size) else { panic!("dropped") };
             let Ok(Message::Logical(logical)) = Message::decode(short) else { panic!("not one") };
-            // An omitted content is an `Err` with its length.
             assert_eq!((&*logical.prefix, logical.content), (&b"outbox"[..], Err(50_000)));
         }
     }

@@ -2,9 +2,6 @@
 //!
 //! `facts.sql` takes a list of *requested* tables, and returns one row for each of them and for each of their inheritance
 //! children. The query only collects facts. The rules are in Rust, so that they can be tested without a server.
-//!
-//! A publication *lists* a table if it has an *entry* for it: a row of `pg_publication_rel` or `pg_publication_namespace`. A table is
-//! *included* if the publication applies to it or to an ancestor, and *published* if its rows are streamed under its own name.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Describes what a publication omits of one table, and how to fix that. The coverage check reports these texts.
+//! Describes what a publication omits of one table, and how to fix that.
 
 use postgres_protocol::escape::escape_identifier;
 

@@ -1,15 +1,11 @@
 //! Tests the fingerprint and the omission that are derived from the catalog rows (the *facts*) of each kind of publication.
 //!
-//! An *omission* describes what the publication fails to stream of a table. A *fingerprint* identifies the catalog rows that
-//! publish the table, so that the relay notices a change. An *entry* is a row of `pg_publication_rel` or
-//! `pg_publication_namespace`.
-//!
 //! The fingerprint `10/20/21/100#40:42` consists of the table's OID, the publication's OID and `xmin`, and the OID of the
 //! table's entry. The entries of schemas and inheritance children follow the `#`: here the schema entry 40, and the
 //! transaction 42 that moved the table into the schema.
 //!
-//! A table's *family* is the facts about it, its ancestors and children, and the publication. `exceptions` are the tables in
-//! the publication's `EXCEPT` clause, and `is_via_root` is its `publish_via_partition_root` option.
+//! `exceptions` are the tables in the publication's `EXCEPT` clause, and `is_via_root` is its
+//! `publish_via_partition_root` option.
 
 use serde_json::{Value, json};
 
