@@ -6,7 +6,11 @@
 //! - The *order column* is an identity or serial column, which gives the order of the inserts.
 //! - The *`xid` column* is an `xid8` column that defaults to the ID of the inserting transaction.
 //!
-//! A table with both can be polled *by transaction*. Any other table needs a status column to be polled.
+//! A table with both can be polled *by transaction*. Any other table needs a status column to be
+//! polled.
+//!
+//! A column's *number* is its `pg_attribute.attnum`, and its *index* is its position in a row. A
+//! table's *members* are the table itself and its partitions or inheritance children.
 //!
 //! | Item | Purpose |
 //! |---|---|
@@ -16,7 +20,7 @@
 //! | [`Baseline`] | Keeps processed rows from being sent again if their `xid` column is NULL or was restored from another server |
 //! | [`OtherStatus`] | Finds the rows whose status column has neither of its two configured values, `unsent` and `sent` |
 //! | [`Leftovers`] | Records such rows, which the relay has never sent, so that marking and retention spare them |
-//! | [`ServerRun`] | Detects a restart or failover of the server, which is reported with the error code [`RESTARTED`] |
+//! | [`ServerRun`] | Detects a restart or failover of the server |
 //! | [`Digests`] | Holds hashes that identify events, whether they were read from the WAL or from a table |
 //! | [`precedes_rewrite`] | Builds the SQL that tells the rows that a table rewrite has copied from new writes |
 //! | [`output_text`] | Builds the SQL for a column's text as pgoutput sends it |
@@ -101,7 +105,7 @@ pub struct Table {
     pub xid_column: Option<String>,
     /// The columns of the primary key, or else of a unique index.
     unique_key: Option<Vec<String>>,
-    /// The OIDs of the table and of its partitions or inheritance children.
+    /// The OIDs of the table's members.
     pub member_oids: Vec<u32>,
     /// The OIDs of the partitions that a configured table pattern would match if they were detached.
     pub matching_partitions: Vec<u32>,

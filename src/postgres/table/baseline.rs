@@ -1,12 +1,12 @@
 //! Prevents processed rows from being sent again if their `xid` column is NULL or *foreign*, that is, restored from another server.
 //!
-//! A table's [`Progress`] counts a row as processed if its snapshot sees the row's `xid` column (the inserting
-//! transaction), or if the row's `xmin` precedes the *progress horizon*, a transaction ID. No snapshot sees a NULL or
-//! foreign `xid`, and an update or a table rewrite moves `xmin` past the horizon, so such a row would be sent again.
+//! No snapshot sees such an `xid`, so a [`Progress`] covers the row only while its `xmin` precedes
+//! the progress horizon. An update or a table rewrite moves `xmin` past the horizon, so the row
+//! would be sent again.
 //!
-//! `init` and the poller therefore record a *baseline*: the highest value of the order column (the identity or serial
-//! column) and the latest creation time among these rows. A row must be within both bounds to count as processed. The order
-//! value alone is no proof, because a restarted sequence gives low values to new rows.
+//! A *baseline* therefore records the highest value of the order column and the latest creation
+//! time among these rows. A row must be within both bounds to count as processed. The order value
+//! alone is no proof, because a restarted sequence gives low values to new rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -85,9 +85,9 @@ impl Baseline {
         };
 
         let BaselineColumns { xid, order, created_at } = &columns;
-        // For each row with a NULL or foreign `xid`, the subquery returns its order value (`place`), its creation time, its `xid`
-        // (`writer`) and whether it is processed (`is_published`). `OFFSET 0` keeps the planner from inlining the subquery.
-        // The outer query aggregates these rows into the fields of `BaselineRow`.
+        // For each row with a NULL or foreign `xid`, the subquery returns its order value
+        // (`place`), its creation time, its `xid` (`writer`) and whether it is processed
+        // (`is_published`). `OFFSET 0` keeps the planner from inlining the subquery.
         let sql = format!(
             "SELECT {} AS is_same, max(place) FILTER (WHERE is_published) AS last,
                     min(place) FILTER (WHERE NOT is_published) AS first_unpublished,
@@ -123,7 +123,6 @@ impl Baseline {
     /// Returns an SQL condition for the rows that this baseline proves processed. The condition may evaluate to NULL.
     /// Returns `None` if one of the baseline's columns is gone.
     pub(super) fn covered_rows_sql(&self, table: &Table) -> Option<String> {
-        // This holds for a row whose `xmin` is no later than the last rewrite of the table or one of its partitions.
         let was_rewritten =
             precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
         let xid = BaselineColumns::of(table)?.xid;

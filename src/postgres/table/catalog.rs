@@ -1,8 +1,8 @@
 //! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, and combines them with the stored
 //! history of their columns.
 //!
-//! Sources, jobs and commands get every [`Table`] from here. A caller that keeps a [`Catalog`] detects DDL through the
-//! *signature*, a hash of the `xmin` values of the relevant catalog rows, which is much cheaper to read than the descriptions.
+//! A caller that keeps a [`Catalog`] detects DDL through the *signature*, a hash of the `xmin`
+//! values of the relevant catalog rows, which is much cheaper to read than the descriptions.
 //!
 //! A *known* table is one that the caller requests by OID, usually because the stored state has an entry for it.
 
@@ -53,9 +53,9 @@ struct TableDescription {
     oid: u32,
     is_configured: bool,
     name: TableName,
-    /// The OIDs of the table and of its partitions or inheritance children.
+    /// See [`Table::member_oids`].
     members: Vec<u32>,
-    /// The OIDs of the partitions whose own names match a configured pattern.
+    /// See [`Table::matching_partitions`].
     #[serde(default)]
     matching_partitions: Vec<u32>,
     is_partitioned: bool,
@@ -64,7 +64,7 @@ struct TableDescription {
     /// Whether it has the privileges to read at least one column.
     #[serde(default)]
     has_column_privilege: bool,
-    /// Whether the table was added to the publication by a later transaction than the one that created it.
+    /// See [`Table::is_published_late`].
     #[serde(default)]
     is_published_late: bool,
     /// Whether row-level security applies to the connected role.
@@ -214,8 +214,8 @@ impl Catalog {
         }
     }
 
-    /// Whether a migration since `earlier` has renamed, replaced or dropped a column that the configuration uses. The relay then
-    /// needs a new session, which gives the parked events the new names and restarts the background jobs.
+    /// Whether a migration since `earlier` has renamed, replaced or dropped a column that the
+    /// configuration uses.
     pub fn has_changed_columns_since(&self, earlier: &Self) -> bool {
         self.tables.iter().any(|(oid, table)| {
             earlier
@@ -407,8 +407,6 @@ impl TableDescription {
             ..
         } = self;
 
-        // The fingerprint summarizes the catalog rows that put the table in the publication. It is `None` if the publication does
-        // not cover the table. `coverage_xids` lists the transactions that wrote those catalog rows.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
         let coverage_xids = family.as_ref().map(Family::catalog_writer_xids).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);
@@ -432,8 +430,7 @@ impl TableDescription {
             .has_multiple_shards()
             .then(|| ShardKey::of(sharding, &config, &shape, &columns));
         if let Some(key) = &shard_key {
-            // The shard key says which column assigns each row to a shard.
-            // It is an `Err` if the table has no usable column for that. The table then has no predicate, and is not covered.
+            // A table without a usable shard column has no predicate, and is not covered.
             let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own_shard));
             // A shard's publication covers the table only if its row filter is the shard's predicate.
             let filters_agree = match (&filter, &predicate) {
@@ -530,7 +527,8 @@ async fn read_signature(
         .get(0))
 }
 
-/// Builds the query that describes each table as JSON, by filling the placeholders `@1@` to `@8@` of `describe.sql`.
+/// Builds the query that describes each table as JSON, by filling the placeholders of
+/// `describe.sql`.
 fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),

@@ -1,7 +1,4 @@
 //! Describes one column of an outbox table, as PostgreSQL's catalog has it.
-//!
-//! The other modules of `table` use this to recognize identity, transaction ID and status columns, and to measure a column's
-//! values when they limit the size of a page of rows.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;

@@ -1,8 +1,8 @@
 //! Describes the two columns by which a row is matched with its receipt: the event ID and the creation time.
 //!
-//! A receipt holds digests of both values. The audit stores a *signature* of the columns, a text of their names and
-//! types, to notice a migration after which existing rows no longer match their receipts. A rename changes no value, so a
-//! signature with a former name stays valid.
+//! A receipt holds digests of both values. The audit stores a *receipt signature*, a text of the
+//! columns' names and types, to notice a migration after which existing rows no longer match their
+//! receipts. A rename changes no value, so a signature with a former name stays valid.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -14,7 +14,7 @@ use crate::primitives::timestamp::Timestamp;
 const TIMESTAMP_TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 /// The fractional digits of a timestamp column that declares no precision.
 const DEFAULT_TIMESTAMP_PRECISION: i32 = 6;
-/// How far a local time can be ahead of UTC: 14 hours.
+/// How far a local time can be ahead of UTC.
 const MAX_UTC_OFFSET_MICROS: i64 = 14 * 3_600_000_000;
 
 /// The column that says when a row was inserted.

@@ -63,8 +63,8 @@ pub fn digest_columns(shape: &Shape) -> impl Iterator<Item = usize> {
 
 /// Computes the digest of `event`.
 ///
-/// In an event over `max_event_size`, each value above `MAX_KEPT_VALUE_BYTES` is replaced with `Value::Omitted`, which holds
-/// only its length. A value of that size is always hashed by its length, so that omitting it does not change the digest.
+/// A value above `MAX_KEPT_VALUE_BYTES` is always hashed by its length, so that omitting it from an
+/// oversized event does not change the digest.
 pub fn digest(event: &OutboxEvent) -> u64 {
     let mut hasher = DefaultHasher::new();
     (&event.shape.schema, &event.shape.table).hash(&mut hasher);

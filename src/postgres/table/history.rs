@@ -1,8 +1,13 @@
 //! Follows the columns of an outbox table through the application's migrations, without I/O.
 //!
-//! A rename keeps a column's *number*, `pg_attribute.attnum`, whereas a dropped and added column gets a new one. The history
-//! records the names that each number has had, and the number that each configured name means. The catalog updates it whenever it
-//! describes a table, and the relay stores it with the table's progress.
+//! A rename keeps a column's number, whereas a dropped and added column gets a new one. The history
+//! records the names that each number has had, and the number that each configured name means. The
+//! catalog updates it whenever it describes a table, and the relay stores it with the table's
+//! progress.
+//!
+//! A column's *predecessor* is the column that it replaces. The entry `NEW: OLD` in the setting
+//! `former_columns` *declares* a predecessor, and a *`null` entry*, `NAME: null`, accepts the rows
+//! as they are. A column is *displaced* if events stopped using it while it still existed.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -55,7 +60,7 @@ pub struct ColumnHistory {
     /// The columns that came into use in place of another, each with the server's next transaction ID when the relay noticed that.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     replaced_at: BTreeMap<i16, u64>,
-    /// For each of those columns, the ones that it has *displaced*: events stopped using them, but they were not dropped.
+    /// For each of those columns, the ones that it has displaced.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     displaced: BTreeMap<i16, Vec<i16>>,
     /// The default with which each column was added since the history began. PostgreSQL forgets it when the table is rewritten.
@@ -261,8 +266,9 @@ impl ColumnHistory {
         self.replaced_at.keys().filter_map(|number| self.completed_at(*number)).max()
     }
 
-    /// Returns the columns that the column `number` may have replaced. These are the ones that it has displaced, and the dropped columns
-    /// of the events that either went when it came into use, or had displaced the same column before.
+    /// Returns the columns that the column `number` may have replaced. These are the ones that it
+    /// has displaced, and the dropped columns of the events that either were dropped when it came
+    /// into use, or had displaced the same column before.
     fn replaced_by(&self, number: i16) -> impl Iterator<Item = i16> {
         let replaced_at = self.replaced_at.get(&number);
         let displaced = self.displaced_by(number);

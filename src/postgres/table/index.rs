@@ -1,6 +1,4 @@
 //! Defines the indexes that polling and backfills need, and checks whether a table has them.
-//!
-//! `init` creates a missing index, and `check` recommends it.
 
 use super::{StatusColumn, Table};
 use crate::postgres::client::SqlSession;
@@ -36,8 +34,9 @@ impl Table {
         Ok(row.is_none_or(|row| row.get(0)))
     }
 
-    /// Returns the index that finds new rows by `status_column`, or else by their transaction ID and identity columns.
-    /// Returns `None` if no status column is given and the table lacks either of these columns.
+    /// Returns the index that finds new rows by `status_column`, or else by the `xid` and order
+    /// columns. Returns `None` if no status column is given and the table lacks either of these
+    /// columns.
     pub fn polling_index(&self, status_column: Option<&StatusColumn>) -> Option<Index> {
         let Some(status_column) = status_column else {
             let (xid, order) = self.xid_and_order_sql()?;
@@ -51,15 +50,14 @@ impl Table {
         // selects a single shard, so it is left out of the index, which all shards share.
         let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
-        // The index is partial: it has only the rows that the relay has not marked yet. It is sorted by the identity column or, without
-        // one, by the creation time (if any) and the ID.
+        // The index is partial: it has only the rows that the relay has not marked yet.
         let order = self.unmarked_index_keys();
         let is_unmarked = status_column.is_unmarked_sql();
         let definition = format!("({order}) WHERE {is_unmarked}{filter}");
         Some(Index { column: status_column.column.clone(), definition })
     }
 
-    /// Returns the index on the identity or serial column, which speeds up a long backfill.
+    /// Returns the index on the order column, which speeds up a long backfill.
     pub fn order_index(&self) -> Option<Index> {
         Some(Index {
             column: self.order_column.clone()?,

@@ -1,8 +1,8 @@
 //! Records a table's *leftovers*, so that marking and retention spare rows that the relay has never sent.
 //!
-//! A status column can be configured with two values: `unsent` for a new row, such as `PENDING`, and `sent` for a marked row. The
-//! leftovers are the rows that had a third value, such as `RETRY`, when the relay first saw the column, or when it stopped using the
-//! column to find the rows to send.
+//! The leftovers are the rows that had an [other status](OtherStatus), such as `RETRY`, when the
+//! relay first saw the status column, or when it stopped using that column to find the rows to
+//! send.
 //!
 //! From then on, a snapshot defines which rows are processed, and the slot delivers only inserts. If a leftover is later
 //! *reset*, that is, updated to `unsent`, nothing sends it, yet it looks like a delivered row that has yet to be marked.
@@ -22,7 +22,8 @@ struct LeftoversRow {
     record: Leftovers,
 }
 
-/// With this many leftovers, the highest value of the order (identity or serial) column is recorded instead of their IDs.
+/// With this many leftovers, the highest value of the order column is recorded instead of their
+/// IDs.
 const ID_LIMIT_WITH_ORDER_COLUMN: usize = 1000;
 /// With this many leftovers and no order column, their latest creation time is recorded instead of their IDs. That bound
 /// is less reliable, because a reset may change the creation time as well.
@@ -63,7 +64,6 @@ impl Leftovers {
         table: &Table,
         earlier: &[Self],
     ) -> Result<Option<Self>, Failure> {
-        // `OtherStatus` selects the rows whose status is currently neither `unsent` nor `sent`.
         let Some((other_status, status_column)) =
             OtherStatus::of(table).zip(StatusColumn::of(table)?)
         else {
@@ -72,7 +72,6 @@ impl Leftovers {
 
         let obsolete_records = earlier.iter().filter(|record| !record.applies_to(table));
         let inherited_horizon = obsolete_records.map(|record| record.horizon).min();
-        // `is_unmarked_sql` is the condition for the `unsent` rows, which `with_reset_rows` adds to the selection.
         let possibly_reset =
             if inherited_horizon.is_some() { Some(status_column.is_unmarked_sql()) } else { None };
         let record =
@@ -126,10 +125,9 @@ impl Leftovers {
             None => (String::new(), String::new()),
         };
 
-        // The query lists the IDs, or computes the bound if the list reaches its limit. `WHEN false` keeps the `CASE`
-        // valid if `when_too_many` is empty.
-        // `Progress::CURRENT_SQL` yields a JSON object whose `horizon` is the oldest running transaction of this database, or else
-        // the snapshot's `xmax`. `concat` converts an ID of any type to text.
+        // The query lists the IDs, or computes the bound if the list reaches its limit.
+        // `WHEN false` keeps the `CASE` valid if `when_too_many` is empty. `concat` converts an ID
+        // of any type to text.
         format!(
             "(SELECT json_build_object(
                   'horizon', {} -> 'horizon', 'mark', {}::json,

@@ -1,4 +1,5 @@
-//! Relates the column names in a piece of SQL to column numbers (`attnum`), which stay the same when a migration reassigns the names.
+//! Relates the column names in a piece of SQL to column numbers, which stay the same when a
+//! migration reassigns the names.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Builds SQL expressions for a row's ordering key and event ID.
 //!
-//! Resends, backfills and the store use them to group rows by key on the server, without reading the rows.
+//! Queries use them to group rows by key on the server, without reading the rows.
 
 use postgres_protocol::escape::escape_identifier;
 

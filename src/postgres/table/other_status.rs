@@ -1,8 +1,7 @@
 //! Finds the rows with an *other status*: a value in the status column that is neither the configured `unsent` nor the
 //! `sent` value, such as `RETRY` from an application's earlier poller.
 //!
-//! Nothing shows whether they were delivered, so retention keeps them until an operator decides. `init` and `check`
-//! report them.
+//! Nothing shows whether they were delivered, so retention keeps them until an operator decides.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::primitives::unit::counted;
 /// One of the most frequent other statuses, with totals over all of them.
 #[derive(Deserialize)]
 struct StatusValue {
-    /// The value as an SQL literal, shortened to 40 characters.
+    /// The value as a shortened SQL literal.
     quoted: String,
     /// The number of selected rows, whatever their value.
     total_rows: u64,
@@ -39,8 +38,9 @@ pub struct OtherStatus {
     column: String,
     unsent: String,
     sent: String,
-    /// SQL conditions that select the *reset rows* as well. Such a row had an other status, and was then updated to `unsent`.
-    /// Only a relay that polls by the status column sends an updated row, so with any other relay it may still be undelivered.
+    /// SQL conditions that also select the rows that had an other status, and were then *reset* to
+    /// `unsent`. Only a relay that polls by the status column sends an updated row, so with any
+    /// other relay it may still be undelivered.
     reset_conditions: Vec<String>,
 }
 
@@ -71,8 +71,8 @@ impl OtherStatus {
         condition
     }
 
-    /// Describes the rows for a message, such as `20 rows whose status is 'RETRY' or NULL`. Returns `None` if there are
-    /// none, or if the table cannot be scanned within 3 s.
+    /// Describes the rows for a message, such as `20 rows whose status is 'RETRY' or NULL`. Returns
+    /// `None` if there are none, or if the scan times out.
     pub async fn describe(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let Self { table, column, .. } = self;
         // The query returns the most frequent values. Its window functions also count those beyond the `LIMIT`.

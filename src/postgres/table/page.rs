@@ -8,10 +8,9 @@
 //!
 //! The texts come from the types' output functions, as in pgoutput. A cast to `text` can give a different result.
 //!
-//! In this module, a row's *place* is the integer sort key that the caller's query assigns to it. The rows with the
-//! lowest place are always returned, however large they are, so that the reader makes progress.
-//!
-//! A *server run* lasts from a server's start to its stop or crash, so a changed one reveals a restart or a failover.
+//! A row's `place` is the integer sort key that the caller's query assigns to it, and is unrelated
+//! to an event's place in its stream. The rows with the lowest place are always returned, however
+//! large they are, so that the reader makes progress.
 
 use std::sync::Arc;
 
@@ -135,8 +134,7 @@ impl PageQuery {
             .iter()
             .map(|column| format!("{}:{}:{}", column.number, column.name, column.own_type))
             .collect();
-        // The first statement returns the page, and the second the check row. Its three columns are whether the server run is the
-        // same, whether the table still has the expected OID and columns, and the value of `extra`.
+        // The first statement returns the page, and the second the check row.
         let sql = format!(
             "{};
              SELECT {}, {} AND string_agg(concat(attnum, ':', attname, ':', atttypid), ',' ORDER BY attnum) = {}, {extra}
@@ -255,8 +253,8 @@ fn page_sql(table: &Table, rows_query: &str, limits: PageLimits) -> String {
         format!("0{}", sizes.collect::<String>())
     };
 
-    // Strings (`Stored`) can be measured as they are. The other long types (`Printed`) are converted to text first, by `concat`,
-    // which calls the type's output function. The `CASE` preserves NULL, which `concat` would turn into an empty string.
+    // `concat` calls the type's output function, and the `CASE` preserves NULL, which `concat`
+    // would turn into an empty string.
     let texts = select_list(&|n, length| match length {
         ValueLength::Printed => {
             format!("CASE num_nulls(c{n}) WHEN 0 THEN concat(c{n}) END AS c{n}")

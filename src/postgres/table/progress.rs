@@ -2,10 +2,10 @@
 //!
 //! A [`Progress`] *covers* a row, which makes it processed, if one of these holds:
 //!
-//! - Its snapshot sees the row's `xid` column, which holds the ID of the inserting transaction.
+//! - Its snapshot sees the row's `xid` column.
 //! - The row's `xmin` precedes the *progress horizon*, a transaction ID before which all writes have been read.
-//! - The row is within the *baseline*. The snapshot cannot judge old rows whose `xid` is NULL or was copied from another server, so the
-//!   baseline describes them by bounds on their column values.
+//! - The row is within the [`Baseline`], which describes old rows whose `xid` the snapshot cannot
+//!   judge.
 //!
 //! docs/internals/design.md has examples.
 
@@ -22,12 +22,13 @@ use crate::primitives::sabotage::{self, Fault};
 pub struct Progress {
     /// Covers the rows whose `xid` column is visible in it.
     pub snapshot: PgSnapshot,
-    /// The progress horizon, a transaction ID. It covers every row with an earlier `xmin`, whatever the row's `xid` column says.
-    /// A horizon of 0 covers nothing. Polling never advances the horizon: a poll finds rows only by their `xid` column, and so
-    /// misses rows that the horizon would cover, such as those where the column is NULL.
+    /// The progress horizon, which covers every row with an earlier `xmin`, whatever its `xid`
+    /// column says. A horizon of 0 covers nothing. Polling never advances the horizon: a poll finds
+    /// rows only by their `xid` column, and so misses rows that the horizon would cover, such as
+    /// those where the column is NULL.
     pub horizon: u64,
-    /// The bounds of the old rows that the horizon covers but the snapshot does not. Without them, such a row would become
-    /// unprocessed when an update or a table rewrite gives it a new `xmin`. A baseline is valid for one table only.
+    /// The bounds of the old rows that the horizon covers but the snapshot does not. A baseline is
+    /// valid for one table only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Box<Baseline>>,
 }
@@ -68,7 +69,6 @@ impl Progress {
     /// Combines two valid progress values by taking the later snapshot, the later horizon and the larger baseline.
     pub fn max(&self, other: &Self) -> Self {
         let later = if other.snapshot.covers(&self.snapshot) { other } else { self };
-        // Either baseline may be absent. `extent` is greater for the baseline that covers more rows.
         let baselines = self.baseline.iter().chain(&other.baseline);
         let baseline = baselines.max_by_key(|baseline| baseline.extent());
         Self {

@@ -4,8 +4,8 @@
 //! how long each *step* takes, from the first read of a range to the move to the next. A table rewrite moves rows between
 //! blocks, so it fails the scan.
 //!
-//! A *file* is the heap of a plain table, a partition or an inheritance child. The submodule `files` describes each as a [`TableFile`],
-//! whose [`FileVersion`] changes soon after any write to the file. A [`Condition`] is a boolean SQL expression.
+//! A *file* is the heap of a plain table, a partition or an inheritance child. The submodule
+//! `files` describes each as a [`TableFile`].
 
 mod files;
 
@@ -105,7 +105,6 @@ impl BlockScan {
         }
 
         let oids: Vec<_> = selected.iter().map(|(file, _)| file.oid).collect();
-        // The result has one constraint for each OID, or is `None` if the planner could not prune by constraints.
         let segments = match files::partition_constraints(session, table, &oids).await? {
             Some(constraints) => selected
                 .into_iter()
@@ -177,7 +176,6 @@ impl BlockScan {
         let end = self.range_start + self.range_blocks;
         let range = Condition::from_sql(format!("ctid >= '({start},0)' AND ctid < '({end},0)'"));
         let rows_in_range = self.segments.front().map(|segment| range.and(&segment.rows));
-        // Without a segment, this is an empty disjunction, which is false.
         Condition::any(rows_in_range)
     }
 
@@ -211,7 +209,6 @@ impl BlockScan {
         let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
         let took = self.step_began.take().map(|it| it.elapsed()).unwrap_or_default();
         self.range_start += self.range_blocks;
-        // `bytes_from` is the size of the rest of a file, from the given block on.
         let is_segment_done = files.iter().all(|file| file.bytes_from(self.range_start) == 0);
         if is_segment_done {
             files::check_not_rewritten(session, &self.table, files).await?;

@@ -1,5 +1,5 @@
-//! Lists the tables for a command that may concern only some of them. A table has a column *hold* while its events wait for a
-//! missing column. The hold fails a command only if the command selects that table.
+//! Lists the tables for a command that may concern only some of them. A column hold fails a command
+//! only if the command selects that table.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Explains why the sequence of an identity or serial column may not follow the order of the inserts.
+//! Explains why the sequence of an order column may not follow the order of the inserts.
 //!
-//! Polling and backfills sort rows by that column, so the checks warn about such a sequence.
+//! Polling and backfills sort rows by that column.
 
 use serde::Deserialize;
 

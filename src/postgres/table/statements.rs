@@ -1,4 +1,4 @@
-//! Builds the `GRANT` that a relay needs to mark rows. `check` suggests it, and `init` runs or prints it.
+//! Builds the `GRANT` that a relay needs to mark rows.
 
 use postgres_protocol::escape::escape_identifier;
 

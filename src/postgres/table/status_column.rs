@@ -2,8 +2,6 @@
 //!
 //! The poller reads the unmarked rows together with an *identity* of each, and marks the rows with those identities once
 //! their events are settled. An identity must never match a row that was not read, because its event would be lost.
-//!
-//! The *order column* is the table's identity or serial column, and the *`xid` column* holds the ID of the inserting transaction.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,8 @@
 //! Builds the shape of a row that may have been written under any earlier definition of its table.
 //!
-//! The row's columns get today's names, so that the rest of the relay can compare it with the table. Each configured name is then
-//! *bound* to one of them. If that is not possible, the row keeps its names, and its shape has a *hold*: the event and the later
-//! events of its table wait until the setting `former_columns` decides. Only an optional column may be missing.
-//!
-//! A column's *number* is its `pg_attribute.attnum`, and its *index* is its position in a row.
+//! The row's columns get today's names, so that the rest of the relay can compare it with the
+//! table. Each configured name is then *bound* to one of them. If that is not possible, the row
+//! keeps its names, and its shape has a column hold. Only an optional column may be missing.
 
 mod replaced_keys;
 mod table_rows;

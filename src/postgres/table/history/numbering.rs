@@ -1,4 +1,5 @@
-//! Finds the numbers (`attnum`) of a row's columns. Streamed and parked rows have only names, as they were at the time.
+//! Finds the numbers of a row's columns. Streamed and parked rows have only names, as they were at
+//! the time.
 //!
 //! Recorded names identify most columns. Position identifies the others, because a row lists its columns in the order of their
 //! numbers. It omits only those that were already dropped, not yet added or not published.

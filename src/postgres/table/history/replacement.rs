@@ -13,12 +13,12 @@ use crate::outbox::{Tuple, Value};
 /// A vital column that events use in place of an earlier one, and whose blanks no `null` entry accepts.
 pub(super) struct Replacement<'a> {
     pub(super) name: &'a str,
-    /// The column's position in a row.
     pub(super) index: usize,
     pub(super) is_in_key: bool,
     /// The values other than NULL that count as blanks.
     pub(super) defaults: Vec<&'a str>,
-    /// The positions of the old columns, for comparing values. It is empty once any of them is dropped.
+    /// The indexes of the old columns, for comparing values. It is empty once any of them is
+    /// dropped.
     pub(super) old_indexes: Vec<usize>,
     /// The server's next transaction ID when the relay noticed that values may be gone. It is `None` while the old columns have them all.
     pub(super) lost_at: Option<u64>,

@@ -1,7 +1,4 @@
 //! Lists the files in which a table stores its rows: its own, and one per partition or inheritance child.
-//!
-//! A block scan uses them to know how many blocks to read, to read one partition at a time, and to detect that a rewrite
-//! has moved the rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +64,6 @@ pub(super) async fn check_not_rewritten(
     table: &Table,
     files: &[TableFile],
 ) -> Result<(), Failure> {
-    // The query checks that the table's name still resolves to the same OID, and that no file has a new file node.
     let (oids, nodes): (Vec<i64>, Vec<i64>) =
         files.iter().map(|it| (i64::from(it.oid), i64::from(it.node))).unzip();
     let sql = format!(

@@ -1,15 +1,12 @@
-//! Pairs the new key columns of a streamed or parked row with the old ones, so that the router can compare their values.
-//!
-//! A column's *predecessor* is the column that it replaces. It is *declared* if the setting `former_columns` has the entry `NEW: OLD`,
-//! and *displaced* if events stopped using it while it still existed. A *`null` entry*, `NAME: null`, accepts the rows as they are.
-//! A column's `number` is its `attnum`, and its `index` is its position in the row.
+//! Pairs the new key columns of a streamed or parked row with their predecessors, so that the
+//! router can compare their values.
 
 use super::{ColumnResolver, NumberedRow};
 use crate::outbox::ReplacedKey;
 use crate::postgres::table::history::advice;
 use crate::primitives::failure::Failure;
 
-/// A column of the row from which the key may have come before.
+/// A column of the row that may be the predecessor of a key column.
 #[derive(Clone, Copy)]
 struct OldColumn<'a> {
     name: &'a str,

@@ -1,4 +1,5 @@
-//! Applies the rules of [`Replacement`] to the current columns, and describes the migrations that an operator should know of.
+//! Applies the rules of [`Replacement`] to the rows that are read from the table, and describes the
+//! migrations that an operator should know of.
 
 use super::ColumnResolver;
 use crate::outbox::Tuple;
@@ -11,7 +12,6 @@ use crate::primitives::failure::Failure;
 pub struct EventColumn {
     pub name: String,
     number: i16,
-    /// The column's position in a row.
     index: usize,
     /// Whether a blank could change an event's key, ID, payload, route or destination.
     pub is_vital: bool,

@@ -1,4 +1,5 @@
-//! Tests the rules for replaced columns on random histories of a table whose rows know their true values.
+//! Tests the rules for replaced columns on random sequences of migrations, with a table whose rows
+//! know their true values.
 //!
 //! The key, `order_id`, and the payload are the vital fields that migrations change here. The operator always configures a new
 //! column, with a true entry `NEW: OLD`.
@@ -175,7 +176,7 @@ impl Outbox {
         }
     }
 
-    /// Runs one round, whose snapshot precedes the relay's observation of the table.
+    /// Runs one poll, whose snapshot precedes the relay's observation of the table.
     fn poll(&mut self) -> Result<(), Failure> {
         self.model.next_xid += 1;
         let snapshot_xmax = self.model.next_xid;
@@ -271,7 +272,7 @@ fn blanks_no_longer_wait_once_the_relay_has_caught_up_and_the_old_columns_are_go
             outbox.step().unwrap();
         }
         outbox.drop_unused_columns();
-        // The first round notices the last migration, and the second begins after that.
+        // The first poll notices the last migration, and the second begins after that.
         outbox.poll().unwrap();
         outbox.poll().unwrap();
 
