@@ -7,14 +7,24 @@
 //! - A relay's [`Auditor`] compares new rows in the background, and those whose receipts are about to expire.
 //! - An operator compares all rows with an [`Audit`].
 //!
-//! Besides the submodules that define these types, there are:
+//! A background audit works in periodic *audit rounds*. The submodules share these terms:
+//!
+//! - An unaccounted row is *listed* once it is stored in `pgoutbox.unaccounted`.
+//! - A *receipt key* is the digest of a row's ID and creation time, by which a receipt identifies
+//!   it.
+//! - A *receipt source* is the OID and name that a table had when its receipts were stored.
+//! - The *cutoff* is the time before which receipts are old enough to be deleted.
+//! - A table's *receipt horizon* is the point from which its rows must have receipts.
+//!
+//! Besides the submodules that define the types above, there are:
 //!
 //! - `search`, which looks up the receipts of many rows at once.
-//! - `round`, which runs one periodic pass of the background audit.
-//! - `table_audit`, which chooses the rows of one table that a pass compares, and records how far it got.
-//! - `expiry`, which deletes old receipts during a pass.
-//! - `scope`, which reads the tables and stored states to audit. It also words two messages for operators: [`omission_reason`] says why a
-//!   table is not audited at all, and [`postponement_reason`] says why its audit starts late, if its creation time has no time zone.
+//! - `round`, which runs one audit round.
+//! - `table_audit`, which chooses the rows of one table that a round compares, and records how far
+//!   it got.
+//! - `expiry`, which deletes old receipts during a round.
+//! - `scope`, which reads the tables and stored states to audit, and explains why a table is
+//!   omitted.
 
 mod expectation;
 mod search;

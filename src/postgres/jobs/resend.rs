@@ -1,9 +1,23 @@
 //! Replays delivered events at an operator's request (`pgoutbox resend`).
 //!
-//! The request and its progress are stored in the relay's row in `pgoutbox.relay`. A resend therefore resumes after a restart,
-//! and can be requested while no relay runs.
+//! A *job* is a request with its progress, and is stored in the relay's row in `pgoutbox.relay`. A
+//! resend therefore resumes after a restart, and can be requested while no relay runs.
 //!
-//! [`machine`] makes every decision without I/O, and [`worker`] runs its queries and passes the events to the core.
+//! [`machine`] makes every decision without I/O, and [`worker`] runs its queries and passes the
+//! events to the core. All submodules share these terms:
+//!
+//! - A key's *number* (the field `key`) is a hash that SQL computes. A job resends a table's keys
+//!   in the order of their numbers. The core knows the same key by another hash, `ordering_key`.
+//! - A row's *place* is its position among the rows of its key. It is unrelated to an event's place
+//!   in its source's stream.
+//! - The job's *cursor* is the key and place from which it resumes. Its *layout* describes the
+//!   table and routes that the cursor refers to.
+//! - The *open range* consists of the keys from the cursor to `progress.started`, which may have
+//!   been partly sent.
+//! - *Live* events are those that the relay delivers normally during the resend.
+//! - An *earlier release* is an older version of pgoutbox that has run the job. It does not
+//!   maintain the layout, and may have sent keys beyond `started`. The layout is then absent or
+//!   *lagging*.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -27,8 +41,6 @@ mod force;
 mod status;
 pub mod worker;
 
-// A *job* is a stored request with its progress. `submit_all` stores the jobs of several shards in one transaction. `read` returns a
-// relay's latest job, and `cancel` asks the relay to end it. A `SelectedRow` is a row that a request names by its table and ID.
 pub use crate::postgres::store::resend_job::{
     ResendFilter, ResendJob, SelectedRow, cancel, read, submit_all,
 };

@@ -3,17 +3,20 @@
 //! A [`Cleaning`] is one pass over a [`CleanedTable`]. A relay runs such passes in its [`Cleaner`] task, and an operator
 //! with `pgoutbox clean`. A pass has three stages:
 //!
-//! 1. `readers` finds the relays that read the table. All of them must have processed a row before it is deleted.
-//! 2. `proof` finds the rows that lack a receipt, which are kept.
-//! 3. `sweep` deletes the other expired rows, one range of blocks at a time. A daily partition is instead dropped as a
-//!    whole, once none of its rows must be kept.
+//! 1. `readers` finds the *readers*, the relays that read the table. All of them must have
+//!    processed a row before it is deleted.
+//! 2. `proof` finds the rows that must be kept because they are *unaccounted* (processed without a
+//!    receipt) or *uncompared* (not yet compared with the receipts).
+//! 3. `sweep` deletes the other expired rows, one range of blocks at a time. A *sweep* is one such
+//!    scan of a table or partition. A daily partition is instead dropped as a whole, once none of
+//!    its rows must be kept.
 //!
-//! `work` runs these stages in steps, so that its caller can pause, and a [`CleaningStep`] is the state of the pass after one step.
-//! Beforehand, `table` finds the column that gives a row's age, and the [`CleaningMethod`]: deleting rows or dropping partitions.
-//! `unfinished` finds the rows that a framework still needs for work of its own, which are kept too.
-//! `transaction` identifies an open transaction that delays the deletion, for the report.
+//! `work` runs these stages in steps, so that its caller can pause. Beforehand, `table` finds the
+//! column that gives a row's age, and the [`CleaningMethod`]: deleting rows or dropping partitions.
+//! `unfinished` finds the rows that a framework still needs for work of its own, which are kept
+//! too. `transaction` identifies an open transaction that delays the deletion, for the report.
 //!
-//! Partitions are dropped through the SQL function `pgoutbox.drop_partition`, whose signature [`drop_partition_signature`] returns.
+//! Partitions are dropped through the SQL function `pgoutbox.drop_partition`.
 
 mod cleaner;
 mod partitions;

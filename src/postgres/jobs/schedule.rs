@@ -1,12 +1,20 @@
 //! Delivers scheduled events. They wait in a *schedule table* until their `deliver_at` time, when the *mover* task moves
 //! them to the outbox. One transaction inserts and deletes each row, so none is lost or moved twice (guarantee 17).
 //!
-//! The move is an anonymous `DO` block, so it runs with the relay's privileges, and no stored function has to be upgraded with pgoutbox.
+//! The move is an anonymous `DO` block, so it runs with the relay's privileges, and no stored
+//! function has to be upgraded with pgoutbox.
+//!
+//! A *move round* moves one batch of due rows. A row whose move fails keeps the message in its
+//! `error` column. If that error is temporary, the row is *deferred* until `schedule_retry_at`. A
+//! deferred or locked row *blocks* the later rows of its key. A *position* is a pair
+//! `deliver_at, schedule_id` in the table's index.
+//!
+//! All statements are templates, whose `$name$` placeholders `table` and `round` fill in.
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `mover` | Runs the task, while the relay can deliver events |
-//! | `round` | Runs the SQL of one *round*, which moves one batch of due rows |
+//! | `round` | Runs the SQL of one move round |
 //! | `cursor` | Decides where in the table's index a round starts to scan, to skip the dead entries of moved rows |
 //! | `pace` | Limits how many rows are moved in each interval, so that they do not delay the application's other events |
 //! | `table` | Describes a schedule table, and lists the existing ones. A table is *orphaned* if its outbox was renamed or dropped |

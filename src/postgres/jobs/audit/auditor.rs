@@ -1,6 +1,6 @@
 //! Runs the background task in which a relay audits its tables and deletes expired receipts.
 //!
-//! The task works in periodic *rounds*, and closes its connection between them. The next round retries after a failure.
+//! The task closes its connection between two audit rounds. The next round retries after a failure.
 
 use std::time::Duration;
 
@@ -35,7 +35,6 @@ impl Auditor {
         is_standby: impl Fn() -> bool + Send + 'static,
     ) -> Self {
         let source = config.source.clone();
-        // This SQL session connects when `get` is called.
         let session = Connector::new(config, settings).session("audit");
         let mut rounds = AuditRounds::new(Audit::new(session, &source));
         let mut task = JoinSet::new();
@@ -43,7 +42,6 @@ impl Auditor {
             let Some(slot) = &source.slot else { return };
             let mut delay = FIRST_ROUND_DELAY;
             loop {
-                // Tests can shorten the delay.
                 sleep(delay.min(sabotage::max_wait())).await;
                 if is_standby() {
                     continue;
@@ -88,8 +86,7 @@ async fn set_missing_horizons(
     slot: &str,
 ) -> Result<(), Failure> {
     let Some(stored) = StoredState::read(session, slot).await? else { return Ok(()) };
-    // `current_state` is `None` if the state was last written in an older format. The *registry* is the part of the state that describes
-    // the relay's setup, and its `receipts` is set if the relay stores receipts.
+    // `current_state` is `None` if the state was last written in an older format.
     let Some(state_as_read) = stored.current_state().filter(|it| it.registry.receipts.is_some())
     else {
         return Ok(());
@@ -102,11 +99,12 @@ async fn set_missing_horizons(
     }
 
     let now = current_receipt_horizon(session).await?;
-    // `amend_state` writes the state without interrupting the running session, which merges the change at its next write. The *epoch* is a
-    // number that each new session raises, so the write fails if another session has taken over since the state was read.
+    // The write does not interrupt the running session, and fails if another session has taken over
+    // since the state was read.
     amend_state(session, slot, stored.row.epoch, |state| {
-        // The registry also describes the relay's tables. If it differs from the one read above, a table may have changed after `now`, and
-        // `now` would be too early a horizon. Nothing is set then, and the next round tries again with a later time.
+        // If the registry of tables differs from the one read above, a table may have changed after
+        // `now`, and `now` would be too early a horizon. Nothing is set then, and the next round
+        // tries again with a later time.
         if state.registry == state_as_read.registry {
             state.set_missing_receipt_horizons(now, &catalog);
         }

@@ -1,8 +1,7 @@
-//! Scans a table for *unaccounted* rows, which are processed but have no receipt. The audit and retention both use it.
+//! Scans a table for unaccounted rows.
 //!
-//! The scan proceeds in steps of bounded time and memory. It collects a batch of rows, and then looks up their receipts
-//! together. A row is *listed* once it is stored in `pgoutbox.unaccounted`, which holds up to `MAX_UNACCOUNTED` rows.
-//! A *receipt key* is the digest of a row's ID and creation time, by which a receipt identifies the row.
+//! The scan proceeds in steps of bounded time and memory. It collects a batch of rows, and then
+//! looks up their receipts together.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,9 +32,7 @@ const LOOKUP_BATCH_ROWS: usize = 50_000;
 /// A scan in progress, and its results so far.
 #[derive(Debug)]
 pub struct Comparison {
-    /// Says which rows need a receipt.
     pub(super) expected: Expectation,
-    /// Reads the table one range of blocks at a time.
     pub(super) scan: BlockScan,
     /// The scan selects the ID, the creation time and, only for an unprocessed row, the OID of its partition.
     columns: [Expression; 3],
@@ -43,7 +40,6 @@ pub struct Comparison {
     ids: String,
     /// The rows that await the lookup, each with its receipt key, its creation time and the range of its ID in `ids`.
     batch: Vec<(ReceiptKey, Option<Timestamp>, Range<usize>)>,
-    /// Looks up the receipts, and carries its state from one batch to the next.
     pub(super) search: ReceiptSearch,
     /// The rows that are already listed, and are therefore not reported again.
     listed: Vec<ReceiptKey>,
@@ -85,7 +81,6 @@ impl Comparison {
                 expected.rows_needing_receipt()
             )),
         ];
-        // Keep only the listed rows of this table, allowing for a rename or a restore since they were found.
         let listed = listed.iter().filter(|row| row.may_be_in(table, &expected.state));
         Ok(Self {
             listed: listed.map(|row| row.key).collect(),
@@ -163,7 +158,7 @@ impl Comparison {
 
     /// Compares the rows that were read so far, and frees their memory.
     pub(super) async fn compare_batch(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        // `wanted` has the keys for which no receipt has been found yet. Rows that are already listed need no lookup.
+        // Rows that are already listed need no lookup.
         let mut wanted = WantedKeys::default();
         for (key, created, _) in &self.batch {
             wanted.insert(*key, *created);
@@ -171,7 +166,6 @@ impl Comparison {
         for key in &self.listed {
             wanted.remove_matches(*key);
         }
-        // The search removes every key that is accounted for.
         self.search.run(session, &self.expected, &mut wanted).await?;
         self.compared += self.batch.len() as u64;
 
@@ -184,7 +178,6 @@ impl Comparison {
                 table_oid: table.oid,
                 table: table.name.to_string(),
                 id: self.ids.get(id_range).unwrap_or_default().to_owned(),
-                // This is a signature of the ID column's definition. If it differs later, the stored text of the ID may be outdated.
                 id_column: table.id_signature(),
                 created_at,
                 found_at,

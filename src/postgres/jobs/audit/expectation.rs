@@ -1,6 +1,6 @@
-//! Derives from the stored state which rows of a table must have a receipt, as SQL conditions for the audit and
-//! retention. Those are the rows that a shard of the relay has processed, unless they are exempt or precede the receipt
-//! horizon, the point since which the relay has stored receipts for the table.
+//! Derives from the stored state which rows of a table must have a receipt, as SQL conditions for
+//! the audit and retention. Those are the rows that a shard of the relay has processed, unless they
+//! are exempt or precede the receipt horizon.
 
 use std::sync::Arc;
 
@@ -56,8 +56,6 @@ impl Expectation {
         self.receipts_needed_since =
             Some(self.receipts_needed_since.map_or(horizon.time, |since| since.min(horizon.time)));
 
-        // The three conditions say that the row is after the horizon and not exempt, that it lies in the source table or one of its
-        // partitions (`member_oids`), and that it passes this shard's row filter.
         let events = Condition::from_sql(format!(
             "{} AND tableoid = ANY (ARRAY{:?}::oid[]) AND {} IS TRUE",
             state.needs_receipt_sql(source_table.oid, &self.table),
@@ -70,7 +68,6 @@ impl Expectation {
 
     /// Adds what another shard of the relay expects.
     pub fn merge(&mut self, other: &Self) {
-        // The earlier of the known times applies.
         self.receipts_needed_since =
             self.receipts_needed_since.into_iter().chain(other.receipts_needed_since).min();
         self.shards.extend_from_slice(&other.shards);
@@ -82,8 +79,8 @@ impl Expectation {
             && let Some(since) = self.receipts_needed_since
             && time > since
         {
-            // A receipt horizon consists of a transaction ID and a time. No transaction precedes the ID 0, so `later` selects the rows
-            // after this horizon by their creation time alone.
+            // No transaction precedes the ID 0, so `later` selects the rows after this horizon by
+            // their creation time alone.
             let later =
                 Condition::from_sql(ReceiptHorizon { xid: 0, time }.later_rows_sql(&self.table));
             for shard in &mut self.shards {
@@ -114,8 +111,9 @@ impl Expectation {
     /// There are two possible causes:
     ///
     /// - The receipt horizon has advanced past the row.
-    /// - The row's event was parked, and its receipt could not be stored when it was finally delivered or given up. The relay has then
-    ///   stored an exemption that covers the event's creation time, which `covers_parked` tests.
+    /// - The row's event was parked, and its receipt could not be stored when it was finally
+    ///   delivered or abandoned. The relay has then stored an exemption that covers the event's
+    ///   creation time, which `covers_parked` tests.
     pub(super) fn has_become_exempt(&self, later: &State, created: Timestamp) -> bool {
         let Some(column) = self.table.creation_time() else { return false };
         self.shards.iter().any(|shard| {
@@ -123,8 +121,8 @@ impl Expectation {
                 state.receipt_horizon(shard.source_oid, &self.table).map(|horizon| horizon.time)
             };
             let old_horizon = horizon_time(&self.state);
-            // A column without a time zone can be ahead of the real time. `surely_after` allows for that: it returns the lowest value which
-            // proves that a row was created at or after the horizon.
+            // A column without a time zone can be ahead of the real time, which `surely_after`
+            // allows for.
             if let Some(new_horizon) = horizon_time(later)
                 && old_horizon.is_none_or(|old_horizon| new_horizon > old_horizon)
                 && created < column.surely_after(new_horizon)

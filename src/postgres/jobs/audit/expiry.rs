@@ -1,14 +1,11 @@
-//! Deletes old receipts, as part of each round of the background audit.
+//! Deletes old receipts, as part of each audit round.
 //!
 //! The round plans the expiry, audits the affected tables, and then applies the plan. Applying it first advances the tables' receipt
 //! horizons, and then deletes only receipts that precede them, so no row loses a receipt that it still needs.
 //!
-//! Receipts are stored under a *receipt source*: the OID and name that their table had at the time. The *owners* of a
-//! source are the relay's current tables to which its receipts may belong. The stored state's *registry* has an entry
-//! for each current table, and remembers a dropped or removed table as *retired*.
-//!
-//! The [`AuditScope`] has the relay's tables and the stored state of each shard. An *unaccounted* row counts as processed, but
-//! has no receipt. A table's *receipt horizon* is the time before which its rows need no receipt.
+//! The *owners* of a receipt source are the relay's current tables to which its receipts may
+//! belong. A *retired* table is one that was dropped or removed, but that the stored state still
+//! remembers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -30,7 +27,7 @@ use crate::primitives::timestamp::Timestamp;
 /// Receipts outlive a table's retention period by this much. Retention needs a row's receipt when it deletes the row, and a daily partition
 /// is dropped up to 24 hours after its oldest row is due. The other 2 hours are slack.
 const RETENTION_MARGIN: Duration = Duration::from_secs(26 * 3600);
-/// The *cutoff*, the time before which receipts expire, advances in only this many steps per retention period. Each step costs a full scan,
+/// The cutoff advances in only this many steps per retention period. Each step costs a full scan,
 /// because the affected tables are audited before their receipts are deleted.
 const CUTOFF_STEPS_PER_PERIOD: i64 = 4;
 
@@ -57,7 +54,6 @@ impl Expiry {
         let cutoff = cutoff(config, now);
         let sources = ReceiptSource::all(session, &scope.relay).await?;
 
-        // Find the retired tables to which no receipt and no unaccounted row refers, either by OID or by name.
         let references = sources
             .iter()
             .map(|it| (it.oid, &it.name))
@@ -79,8 +75,8 @@ impl Expiry {
             }
         }
 
-        // A table's horizon should advance if it has expired receipts, or an *exemption* before the cutoff. An exemption is a stored range
-        // of rows whose receipts were lost, and it can be removed once the horizon has passed those rows.
+        // A table's horizon should advance if it has expired receipts, or an exemption before the
+        // cutoff. An exemption can be removed once the horizon has passed its rows.
         let mut due: BTreeSet<u32> =
             expired.iter().flat_map(|(_, owners)| owners).copied().collect();
         for (oid, entry) in scope.states().flat_map(|state| &state.registry.tables) {
@@ -107,13 +103,12 @@ impl Expiry {
         }
         let scope = audit.scope().await?;
         let mut states = Vec::new();
-        // A shard is untrusted if its state was copied from another database. Until `pgoutbox recover` has run, it is unknown which
-        // receipts that shard needs, so none are deleted.
+        // Until `pgoutbox recover` has run, it is unknown which receipts an untrusted shard needs,
+        // so none are deleted.
         if scope.has_untrusted_shard() {
             return Ok(());
         }
 
-        // This advances the horizons in one shard's state, and forgets the retired tables to which nothing refers.
         let change = |state: &mut State| {
             for (oid, time) in horizons {
                 state.expire_receipts(*oid, *time);
@@ -124,8 +119,8 @@ impl Expiry {
             let mut changed = state.clone();
             change(&mut changed);
             if changed != *state {
-                // The *epoch* is a counter in the shard's stored row, which rises whenever a session takes over. This write leaves it
-                // unchanged, so the shard's session continues. The write fails if a takeover has happened since `scope` was read.
+                // This write lets the shard's session continue, and fails if a takeover has
+                // happened since `scope` was read.
                 amend_state(audit.session.get().await?, &stored.row.slot, stored.row.epoch, change)
                     .await?;
             }
@@ -174,7 +169,6 @@ impl<'a> ReceiptOwners<'a> {
     fn new(scope: &'a AuditScope) -> Self {
         let mut owners = Self { scope, by_oid: HashMap::new(), by_name: HashMap::new() };
         for (oid, entry) in scope.states().flat_map(|it| &it.registry.tables) {
-            // The members of a partitioned table include its partitions.
             let members = scope.catalog.tables.get(oid).into_iter().flat_map(|it| &it.member_oids);
             for member in members.chain([oid]) {
                 owners.by_oid.entry(*member).or_default().insert(*oid);

@@ -1,8 +1,7 @@
 //! Audits all rows of a relay's tables, across all its shards, for `pgoutbox audit`.
 //!
-//! A processed row without a receipt is *unaccounted*, and is *listed* in `pgoutbox.unaccounted`. The background audit
-//! also uses [`Audit`], for its connection and to keep that list up to date.
-//! A table's [`Expectation`] says which of its rows must have a receipt.
+//! The background audit also uses [`Audit`], for its connection and to keep the list of unaccounted
+//! rows up to date.
 
 use super::scope::{AuditScope, omission_reason, postponement_reason};
 use super::search::{ReceiptSearch, WantedKeys};
@@ -28,7 +27,6 @@ impl Audit {
 
     /// Gives access to the stored results of the relay's audit: the list of unaccounted rows, and the progress.
     pub async fn findings(&mut self) -> Result<AuditStore<'_>, Failure> {
-        // The results are stored under `set_name`, the configured slot name, which all shards of a set share.
         let relay = self.source.sharding.set_name.as_deref().unwrap_or_default();
         Ok(AuditStore { session: self.session.get().await?, relay })
     }
@@ -43,14 +41,10 @@ impl Audit {
         let mut all_accounted = listed.is_empty();
 
         for expected in scope.catalog.tables.values().filter_map(|it| scope.expectation(it)) {
-            // If no row of the table needs a receipt, there is nothing to compare. `omission_reason` tells the user why.
             if expected.receipts_needed_since.is_none() {
                 omitted.extend(omission_reason(&expected.state, &expected.table));
                 continue;
             }
-            // A creation time without a time zone can be hours ahead of the real time. Rows dated in the first hours after the receipt
-            // horizon may then really precede it, and are not audited. Until those hours have passed, `postponement_reason` returns a
-            // message that says so.
             omitted.extend(postponement_reason(&expected.state, &expected.table));
             match self.compare(expected, &listed).await {
                 Ok(comparison) => {
@@ -90,15 +84,12 @@ impl Audit {
         let scope = self.scope().await?;
         for table in scope.catalog.tables.values().filter(|it| it.creation_time().is_some()) {
             let Some(expected) = scope.expectation(table) else { continue };
-            // `may_be_in` allows for a rename or a restore of the table since the row was listed.
             let is_in_table = |row: &UnaccountedRow| row.may_be_in(table, &expected.state);
             let mut wanted = WantedKeys::default();
             for row in listed.iter().filter(|row| is_in_table(row)) {
                 wanted.insert(row.key, row.created_at);
             }
 
-            // A row's `key` is the digest by which a receipt identifies it. The search removes from `wanted` every key that is accounted
-            // for.
             ReceiptSearch::default().run(self.session.get().await?, &expected, &mut wanted).await?;
             let resolved: Vec<_> = listed
                 .extract_if(.., |row| is_in_table(row) && !wanted.contains(row.key))
@@ -115,7 +106,7 @@ impl Audit {
     ) -> Result<Vec<SelectedRow>, Failure> {
         let scope = self.scope().await?;
         let mut selected = Vec::new();
-        // The stored state has an entry for each of the relay's tables. The state of any one shard will do to match rows with tables.
+        // The state of any one shard will do to match rows with tables.
         let Some(state) = scope.states().next() else { return Ok(selected) };
         for table in scope.catalog.tables.values().filter(|it| state.entry(it.oid).is_some()) {
             selected.extend(rows.iter().filter(|row| row.may_be_in(table, state)).map(|row| {
@@ -141,12 +132,9 @@ impl Audit {
         listed: &[UnaccountedRow],
     ) -> Result<Comparison, Failure> {
         let session = self.session.get().await?;
-        // The files are those of the table itself, or of its partitions.
         let files = TableFile::all(session, &expected.table, expected.table.oid).await?;
-        // A conjunction of no conditions is true for every row.
         let all_rows = |_: &TableFile| Some(Condition::all([]));
         let mut comparison = Comparison::begin(session, expected, &files, all_rows, listed).await?;
-        // Each step returns whether more remain.
         while comparison.step(self.session.get().await?).await? {}
         comparison.store_unaccounted(self.session.get().await?).await?;
         Ok(comparison)

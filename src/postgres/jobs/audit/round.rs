@@ -1,10 +1,10 @@
-//! Runs the periodic *rounds* of the background audit, for the auditor task.
+//! Runs the rounds of the background audit.
 //!
-//! A round scans the tables for *unaccounted* rows, which are processed but have no receipt, and then expires old
-//! receipts. The tables share a budget of bytes to read, and an unfinished scan continues in the next round.
+//! A round scans the tables for unaccounted rows, and then expires old receipts. The tables share a
+//! budget of bytes to read, and an unfinished scan continues in the next round.
 //!
-//! The [`Expiry`] of a round chooses a *cutoff*: the time before which a table's receipts are old enough to be deleted. An audited
-//! table's receipt horizon advances to the cutoff only after a scan has compared the earlier rows with their receipts.
+//! An audited table's receipt horizon advances to the cutoff only after a scan has compared the
+//! earlier rows with their receipts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,9 +36,8 @@ const MAX_SCAN_PAUSE_HOURS: f64 = 6.0;
 
 /// The state that the background audit keeps in memory between rounds.
 pub(super) struct AuditRounds {
-    /// Provides the SQL session, the source's settings, and, through `findings()`, access to the audit's stored results.
     pub(super) audit: Audit,
-    /// The unfinished scans, by table OID. In each, `comparison` matches rows with receipts, and `comparison.scan` reads the table.
+    /// The unfinished scans, by table OID.
     running: BTreeMap<u32, TableAudit>,
     /// Identifies the server process on which those scans began. A restart or failover invalidates them.
     server_run: Option<ServerRun>,
@@ -48,7 +47,6 @@ pub(super) struct AuditRounds {
 
 /// The working state of a single round.
 struct AuditRound {
-    /// The relay's tables, the stored states of its shards, and the audit's stored progress.
     scope: AuditScope,
     now: Timestamp,
     /// What the completed scans have covered, by table OID. Every audited table has an entry, and no other does.
@@ -70,11 +68,10 @@ impl AuditRounds {
             self.running.clear();
         }
 
-        // This removes the rows that are accounted for by now from the stored list of unaccounted rows, and returns the rest.
         let unaccounted = self.audit.recheck_unaccounted().await?;
         let scope = self.audit.scope().await?;
         let session = self.audit.session.get().await?;
-        // This call only serves to read the server's clock: a receipt horizon taken now has the server's current time.
+        // This call only serves to read the server's clock.
         let now = current_receipt_horizon(session).await?.time;
         let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &unaccounted).await?;
 
@@ -103,7 +100,6 @@ impl AuditRounds {
             // A table that was audited before still counts as audited if the privilege to read it has since been revoked. Its receipts
             // would otherwise expire without a scan.
             let is_or_was_readable = table.may_select() || stored_cursors.contains_key(oid);
-            // The expectation says which of the table's rows need a receipt.
             let Some(expected) = scope.expectation(table) else { continue };
             if expected.receipts_needed_since.is_none() || !is_or_was_readable {
                 continue;
@@ -152,7 +148,6 @@ impl AuditRounds {
         let mut budget = self.bytes_per_round();
         while let Some((remaining, oid)) = queue.pop() {
             let Some(mut scan) = self.running.remove(&oid) else { continue };
-            // The remaining budget is divided among this scan and those that are still in the queue.
             let share = budget / (queue.len() as u64 + 1);
             let result = self.scan_until(&mut scan, remaining.saturating_sub(share)).await;
             budget = budget.saturating_sub(remaining - scan.comparison.scan.remaining_bytes());
@@ -211,7 +206,6 @@ impl AuditRounds {
             && let Some(server_run) = &self.server_run
         {
             let audit_store = self.audit.findings().await?;
-            // This fails if the server has restarted since the scan began.
             server_run.verify(audit_store.session).await?;
             comparison.store_unaccounted(audit_store.session).await?;
             warn!(table = %table.name, rows = comparison.unaccounted.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
@@ -229,7 +223,6 @@ impl AuditRounds {
         let (mut cursor, horizon) = scan.finish();
         // Large tables are scanned less often. If this scan has read as much as n rounds may read, the next one waits for n hours.
         let pause_hours = (bytes as f64 / self.bytes_per_round() as f64).min(MAX_SCAN_PAUSE_HOURS);
-        // `max_wait` is unlimited, except in tests that shorten long waits.
         let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
         if pause > ROUND_INTERVAL {
             cursor.next_scan =

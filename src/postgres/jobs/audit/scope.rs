@@ -1,8 +1,7 @@
-//! Reads the tables and stored states on which an audit works. It also explains why a table is not audited,
-//! for `pgoutbox audit` and the diagnostic checks.
+//! Reads the tables and stored states on which an audit works. It also explains why a table is not
+//! audited.
 //!
-//! A [`StoredState`] is the database's record of one relay or shard, and a [`State`] is the progress within it. A relay without shards
-//! counts as a set of one. A table's *receipt horizon* is the point from which its rows must have receipts.
+//! A relay without shards counts as a set of one.
 
 use std::sync::Arc;
 
@@ -45,8 +44,8 @@ impl AuditScope {
         })
     }
 
-    /// Returns the stored record and the state of each of the relay's shards. It omits a shard whose state was copied from
-    /// another database (is *untrusted*) or is in an old format, and one that `reshard` has not activated yet.
+    /// Returns the stored record and the state of each of the relay's shards. It omits a shard that
+    /// is untrusted, has a state in an old format, or is not active yet.
     pub(super) fn shards(&self) -> impl Iterator<Item = (&StoredState, &State)> {
         let own = self.relays.iter().filter(|it| it.set_name() == self.relay && it.is_trusted);
         own.filter_map(|stored| {
@@ -59,15 +58,14 @@ impl AuditScope {
         self.shards().map(|(_, state)| state)
     }
 
-    /// Returns whether a shard's state was copied from another database. Until `pgoutbox recover` has run, it is unknown
-    /// which receipts that shard needs.
+    /// Returns whether a shard is *untrusted*: its state was copied from another database.
     pub(super) fn has_untrusted_shard(&self) -> bool {
         self.relays.iter().any(|it| it.set_name() == self.relay && !it.is_trusted)
     }
 
     /// Returns the rows of `table` that need a receipt, or `None` if no shard has a usable state.
     pub(super) fn expectation(&self, table: &Arc<Table>) -> Option<Expectation> {
-        // A new expectation includes no rows, whichever shard's state it is given. The loop adds the rows of each shard.
+        // A new expectation includes no rows, whichever shard's state it is given.
         let mut expected =
             Expectation::new(&self.relay, table, self.states().next()?, &self.relays);
         for state in self.states() {
@@ -91,8 +89,7 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
     } else if table.creation_time().is_none() {
         "it has no `created_at` column, which tells new rows from updated ones"
     } else if table.receipt_signature().is_none() {
-        // The signature describes the columns by which rows are matched with receipts and parked events. A table whose ID is a
-        // timestamp has none, because `pgoutbox.parked` formats such an ID differently from the table.
+        // A timestamp ID cannot be matched with parked events; see `Table::receipt_signature`.
         "its ID is a timestamp"
     } else if state.receipt_horizon(table.oid, table).is_none() {
         "the relay has not started to expect receipts for it"
@@ -106,11 +103,12 @@ pub fn omission_reason(state: &State, table: &Table) -> Option<String> {
 
 /// Returns a message if the audit must exempt even the table's newest rows for now.
 ///
-/// A creation time without a time zone may be the writer's local time, and so be hours ahead of UTC. The column's *maximum lead* is the
-/// largest such difference. Only a value that exceeds the receipt horizon by that much proves that its row was written after the horizon.
+/// A creation time without a time zone may be the writer's local time, and so be hours ahead of
+/// UTC. Only a value that exceeds the receipt horizon by the largest such difference proves that
+/// its row was written after the horizon.
 pub fn postponement_reason(state: &State, table: &Table) -> Option<String> {
     let column = table.creation_time().filter(|it| it.max_lead_micros > 0)?;
-    // `surely_after` adds the maximum lead to a time, so `from` is the lowest value of the column that is audited.
+    // `from` is the lowest value of the column that is audited.
     let from = column.surely_after(state.receipt_horizon(table.oid, table)?.time);
     // The writer's time zone can instead be behind UTC. The values of new rows then reach `from` hours after UTC does, so the
     // same margin is added again.

@@ -1,9 +1,7 @@
-//! Looks up the receipts of many rows at once, for the audit.
+//! Looks up the receipts of many rows at once.
 //!
-//! The rows' receipt keys, which are digests of the event ID and of the creation time, are held in memory. Receipts
-//! are read page by page, and each one removes the keys that it matches. The likeliest receipts are read first.
-//!
-//! Receipts are stored under a *receipt source*: the OID and name that their table had at the time.
+//! The rows' receipt keys are held in memory. Receipts are read page by page, and each one removes
+//! the keys that it matches. The likeliest receipts are read first.
 
 use foldhash::HashMap;
 use smallvec::SmallVec;
@@ -73,9 +71,6 @@ impl WantedKeys {
 
 impl ReceiptSearch {
     /// Leaves in `wanted` only the events that have neither a receipt nor a row in `pgoutbox.parked`.
-    ///
-    /// `expected` names the audited table and relay. It also has the slots of the relay's shards, under which events are
-    /// parked, and the relay's stored state, which shows to which table a receipt belongs.
     pub(super) async fn run(
         &mut self,
         session: &SqlSession,
@@ -94,9 +89,9 @@ impl ReceiptSearch {
             )
         });
 
-        // Search the receipts that are stored under the table's current OID and name: first those written from `start` on, and then
-        // those before it. `start` is the later of the hint and `earliest`, ignoring either if it is `None`. `written` is a range of
-        // write times, in which `None` is an open end.
+        // Search the receipts that are stored under the table's current OID and name: first those
+        // written from `start` on, and then those before it. `written` is a range of write times,
+        // in which `None` is an open end.
         let current = ReceiptSource::current(relay, table);
         let start = self.hint.take().max(earliest);
         for written in [(start, None), (earliest, start)] {
@@ -111,8 +106,8 @@ impl ReceiptSearch {
         // Search the parked events. A parked event is removed only after its receipt is stored. An event that is delivered meanwhile
         // is therefore found either here, or by the final search of the receipts below.
         let any_place = None;
-        // This returns the table and receipt key of each event in `pgoutbox.parked`. The closure supplies the table configuration
-        // that names the creation time column. It always gives the audited table's, because the events of other tables are ignored.
+        // The closure always supplies the audited table's configuration, because the events of
+        // other tables are ignored.
         for event in
             stored_identities(session, slots, any_place, |_| Some(&table.config), |_| Some(table))
                 .await?

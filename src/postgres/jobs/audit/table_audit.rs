@@ -1,7 +1,7 @@
 //! Chooses which rows of one table the background audit compares with their receipts, and records what it has covered.
 //!
-//! A *file* is one partition, or an unpartitioned table. A scan normally reads only the files that have changed, and
-//! compares only their new rows. When the receipts before a *cutoff* time are about to expire, it reads every file.
+//! A scan normally reads only the [files](TableFile) that have changed, and compares only their new
+//! rows. When receipts are about to expire, it reads every file.
 
 use std::collections::BTreeMap;
 
@@ -36,15 +36,14 @@ pub(super) struct AuditCursor {
 struct FileCursor {
     /// The row versions of all transactions before this one have been compared.
     xid: u64,
-    /// A fingerprint from the server's statistics, which shows whether the file has changed since. It is `None` if the
-    /// file must be read again even without a change.
+    /// The file's version at the last scan. It is `None` if the file must be read again even
+    /// without a change.
     version: Option<FileVersion>,
 }
 
 /// An audit in progress, whose scan can be paused and continued.
 #[derive(Debug)]
 pub(super) struct TableAudit {
-    /// The scan that compares the rows with their receipts, and its results so far.
     pub(super) comparison: Comparison,
     /// The cursor to store once the comparison is complete.
     cursor: AuditCursor,
@@ -54,8 +53,6 @@ pub(super) struct TableAudit {
 impl TableAudit {
     /// Prepares a scan of the rows that the `previous` cursor does not cover, except those that are known to be
     /// `unaccounted` for. With a `cutoff`, it also compares all rows created before that time, even in unchanged files.
-    ///
-    /// `scope` has the stored states of the relay's shards, and `expected` says which of the table's rows need a receipt.
     pub(super) async fn begin(
         session: &SqlSession,
         scope: &AuditScope,
@@ -66,11 +63,10 @@ impl TableAudit {
     ) -> Result<Self, Failure> {
         let table = &expected.table;
         let mut files = TableFile::all(session, table, table.oid).await?;
-        // `member_oids` are the table and its partitions as `expected` knows them. A partition that was attached since is left out.
+        // A partition that was attached since `expected` was built is left out.
         files.retain(|it| table.member_oids.contains(&it.oid));
 
-        // Every shard has processed all transactions before this ID. `least_progress` is a shard's progress in the partition of the
-        // table that is furthest behind.
+        // Every shard has processed all transactions before this ID.
         let xid = scope
             .states()
             .map(|it| it.least_progress(table.oid).snapshot.xmin())
@@ -93,7 +89,6 @@ impl TableAudit {
         });
         // This returns the SQL condition for a file's rows to compare, or `None` if the file need not be read.
         let rows_to_compare = |file: &TableFile| {
-            // Without a cursor, all transactions from ID 0 on count as new.
             let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
             // This `Progress` only serves to build the SQL for the rows whose `xmin` is `first_new_xid` or later.
             let compared = Progress { horizon: first_new_xid, ..Progress::default() };
@@ -130,8 +125,8 @@ impl TableAudit {
     /// That time never passes an unprocessed or parked row.
     pub(super) fn finish(self) -> (AuditCursor, Option<Timestamp>) {
         let Self { comparison, mut cursor, cutoff } = self;
-        // `oldest_unprocessed` maps the OID of each file with unprocessed rows to the creation time of the oldest. Such a file must be
-        // read again even if it does not change, because those rows will need receipts later.
+        // A file with unprocessed rows must be read again even if it does not change, because those
+        // rows will need receipts later.
         for oid in comparison.oldest_unprocessed.keys() {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
@@ -140,7 +135,6 @@ impl TableAudit {
         // horizon cannot pass an undelivered row because of that error.
         let lead_micros =
             comparison.expected.table.creation_time().map_or(0, |column| column.max_lead_micros);
-        // `search.oldest_parked` is the creation time of the oldest compared row whose event is still parked, and so has no receipt yet.
         let undelivered_times =
             comparison.oldest_unprocessed.values().chain(&comparison.search.oldest_parked);
         let horizon_limits = undelivered_times.map(|created| created.plus_micros(-lead_micros));

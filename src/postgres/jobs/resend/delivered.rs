@@ -1,6 +1,4 @@
 //! Keeps resent rows from overtaking earlier rows that the relay has not delivered yet.
-//!
-//! The resend worker waits here before it sends a batch of keys.
 
 use std::time::Duration;
 
@@ -23,7 +21,6 @@ pub(super) async fn until_delivered(
     slot: &str,
     table: &Table,
 ) -> Result<(), Failure> {
-    // `rows` stands for the rows that are committed in the server's current snapshot.
     let mut rows = CommittedRows::new(Progress::now(session).await?);
     let mut last_position = None;
     let mut deadline = Instant::now() + STALL_TIMEOUT;
@@ -33,8 +30,8 @@ pub(super) async fn until_delivered(
             break;
         }
         let stored = StoredState::read(session, slot).await?;
-        // Only the stored state can show that the rows are settled, so give up without it. `current_state` is also `None` if an older
-        // release of pgoutbox has run the relay in the meantime, because such a release does not keep the state up to date.
+        // Only a current stored state can show that the rows are settled. An earlier release does
+        // not keep the state up to date.
         let Some(state) = stored.as_ref().and_then(StoredState::current_state) else { break };
         if !rows.has_pending(session, state, table).await? {
             return Ok(());

@@ -1,14 +1,7 @@
 //! Implements `resend --cancel --force`, which ends a canceled resend job without waiting for its relay.
 //!
-//! A job resends the keys of a table in the order of their hashes. Its cursor says which keys are finished, and
-//! `progress.started` is the last key that the relay has *reserved* for sending. The keys in between, the *open range*,
-//! may be partly sent. They are recorded as incomplete: individually if possible, and otherwise as a whole table.
-//!
-//! The job's *layout* describes the table that the cursor refers to. Older versions of pgoutbox do not maintain it, and may
-//! send keys beyond `started`. After such a version has run the job, the layout is absent or marked as *lagging*, and the end of
-//! the open range is unknown. `job.current_layout()` returns `None` for a layout that is absent or that such a version has left outdated.
-//!
-//! In rows, keys and the cursor, the field `key` is the hash of the ordering key, and `place` is a row's position among those of its key.
+//! The keys of the job's open range are recorded as incomplete: individually if possible, and
+//! otherwise as a whole table.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +43,8 @@ pub async fn force_cancel(
             match ResendTable::of_job(session, config, &mut router, &job_before_lock, &database)
                 .await
             {
-                // `of_job` reads the descriptions of the outbox tables from the catalog. Its failure is tolerated if the job has an
-                // accurate layout, which is enough to record the whole table as incomplete.
+                // A failure to describe the tables is tolerated if the job has an accurate layout,
+                // which is enough to record the whole table as incomplete.
                 Err(_) if job_before_lock.current_layout().is_some_and(|it| !it.is_lagging) => {
                     Vec::new()
                 }
@@ -60,8 +53,8 @@ pub async fn force_cancel(
         let key_entries =
             incomplete_key_entries(session, &mut router, &tables, &job_before_lock, slot).await;
 
-        // This transaction locks the relay's stored state, so that the relay cannot reserve more keys. `commit_without_saving` commits
-        // the changes to the job and the incomplete keys, without rewriting the state itself.
+        // This transaction locks the relay's stored state, so that the relay cannot reserve more
+        // keys.
         let transaction = StateTransaction::begin(session, slot).await?;
         let Some(mut job) = read_canceled_job().await? else {
             return transaction.commit_without_saving().await;
@@ -75,7 +68,6 @@ pub async fn force_cancel(
                 Some(entries) if is_unchanged => entries,
                 _ => incomplete_tables(&tables, &job).into_iter().map(entry).collect(),
             };
-            // `stopped` counts the keys whose resend has ended early.
             job.progress.stopped += entries.len() as u64;
             job.progress.ended_at = Some(Timestamp::now());
             resend_job::save(session, slot, &job).await?;
@@ -102,8 +94,8 @@ fn incomplete_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout
         };
     }
 
-    // An older version has run the job. Tables are resent in the order of their names, so that version may have begun the cursor's
-    // table and any later one.
+    // An earlier release has run the job. Tables are resent in the order of their names, so that
+    // release may have begun the cursor's table and any later one.
     let cursor = job.progress.cursor.as_ref();
     tables
         .iter()

@@ -13,9 +13,14 @@
 //!   └── no job ────┘  └────────── its end is stored ──────┘
 //! ```
 //!
-//! A job resends each table in *batches* of keys, and each batch in *pages* of rows. Meanwhile the relay keeps delivering new,
-//! *live* events, which can overtake the resent ones. The core therefore *watches* the batch's keys: it notes the IDs of their
-//! live events, which the job repeats after the old ones.
+//! A job resends each table in *batches* of keys. It *lists* the IDs of a batch's rows with one
+//! query, and then reads and sends the rows in *pages*. A *replay* is the resend of one key within
+//! a batch. Meanwhile, live events can overtake the resent ones. The core therefore *watches* the
+//! batch's keys: it *notes* the IDs of their live events, which the job repeats after the old ones.
+//!
+//! A key has *begun* once one of its events may have been sent, and is *unfinished* until the
+//! cursor passes it. Before it begins, it is *reserved* in the stored job, so that a restart knows
+//! which keys may have been partly sent. The [parent module](super) defines the other terms.
 //!
 //! | Module | Owns |
 //! |---|---|
@@ -131,7 +136,6 @@ impl ResendMachine {
         } else if self.must_load {
             ResendStep::Load
         } else {
-            // The machine is idle, so it waits without a deadline.
             ResendStep::Wait(None)
         };
         self.step_uses_store = matches!(step, ResendStep::Load | ResendStep::Save(..));

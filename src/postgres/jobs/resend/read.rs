@@ -1,6 +1,4 @@
 //! Reads one page of full rows for the resend worker, which has listed their IDs before.
-//!
-//! A listed row has the hash of its key, its ID, and its *place*: the value by which the rows of a key are sorted.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -25,7 +23,6 @@ impl ResendTable {
         wanted: &[ResendRow],
         max_event_size: usize,
     ) -> Result<Vec<Option<ReadRow>>, Failure> {
-        // `key` and `place` are the SQL expressions for a row's key hash and place.
         let Self { table, key, place, .. } = self;
         let ids: Vec<String> = wanted.iter().map(|row| row.id.clone()).collect();
         if ids.is_empty() || !table.has_column(&table.id_column) {
@@ -61,7 +58,6 @@ impl ResendTable {
         let mut found = HashMap::<_, Vec<ReadRow>>::new();
         let stored = {
             let events = Vec::from_iter(page.rows.iter().map(|row| &row.event));
-            // This finds out which of the events are also in `pgoutbox.parked`.
             are_stored(session, slot, &table.name, &events).await?
         };
         for (row, is_stored) in page.rows.into_iter().zip(stored) {

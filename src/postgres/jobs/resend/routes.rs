@@ -26,7 +26,7 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
                     MatchConfig::Regex(regex) => add(regex.as_str()),
                 }
             }
-            // The target `Nowhere` is that of a route with `drop: true`, whose sink does not matter.
+            // `Nowhere` belongs to a route with `drop: true`, whose sink does not matter.
             if !matches!(route.target, TargetConfig::Nowhere)
                 && let Some((_name, sink)) = config.sinks.get(route.sink)
             {
@@ -36,7 +36,6 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
             for (template, _is_destination) in route.target.templates() {
                 add(&template.stable_encoding());
             }
-            // Only the first four bytes of the digest are kept.
             hash.finish().as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
         })
         .collect()

@@ -1,10 +1,9 @@
-//! Finds the keys and rows of an outbox table that a resend must send. The resend worker runs these queries, and the
-//! commands `resend` and `trace` use the same selection.
+//! Finds the keys and rows of an outbox table that a resend must send.
 //!
-//! An outbox table has no index on the ordering key, so each query scans the whole table, and returns many keys or row
-//! IDs at once, without payloads. Keys are sorted by a hash, so that a single number in the job's cursor says which are
-//! finished. The rows of a key are sorted by their *place*: the table's order column, or else their creation time.
-//! That is not the `Place` of an event in its source's stream.
+//! An outbox table has no index on the ordering key, so each query scans the whole table, and
+//! returns many keys or row IDs at once, without payloads. Keys are sorted by a hash, so that a
+//! single number in the job's cursor says which are finished. The rows of a key are sorted by the
+//! table's order column, or else by their creation time.
 
 // Counts the rows that a resend would send.
 mod count;
@@ -60,7 +59,8 @@ pub struct ResendTable {
     only: bool,
     /// The *parts* of the ordering key, each of which is a column or a member of a JSON column.
     key_columns: KeyColumns,
-    /// The SQL expression for the hash of a row's ordering key. A row without an ordering key has a hash of its own.
+    /// The SQL expression for the number of a row's key. A row without an ordering key has a number
+    /// of its own.
     pub key: String,
     /// The SQL expression for a row's place.
     pub(super) place: String,
@@ -144,7 +144,6 @@ impl ResendTable {
         };
         let mut tables =
             Self::describe(session, config, router, &job.filter, job.only, select_tables).await?;
-        // The job's layout records the database, and the table that is being resent.
         if let Some(layout) = &job.layout
             && layout.database == database
             && let Some(TableLayout { oid, name: old_name, .. }) = &layout.table
@@ -164,11 +163,9 @@ impl ResendTable {
             *renamed = Self::new(table, are_events, key_columns, &filter, job.only);
         }
 
-        // A table that the job has begun to send must still have the columns that the filter uses. `started` holds a table's name and
-        // the hash of the last key that may have been sent, which is `i64::MIN` if there is none yet.
+        // A table that the job has begun to send must still have the columns that the filter uses.
+        // The key in `started` is `i64::MIN` if none may have been sent yet.
         let has_begun_table = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
-        // `current_layout` returns `job.layout` only if that still describes the job's position. An earlier release of pgoutbox may have
-        // advanced the job without updating the layout.
         if has_begun_table
             && let Some(layout) = job.current_layout()
             && layout.database == database
@@ -215,7 +212,6 @@ impl ResendTable {
     pub(super) fn to_selected_table(&self, config: &Config<PostgresConfig>) -> SelectedTable {
         SelectedTable {
             layout: self.layout(),
-            // These hashes of the routes' settings let the job notice a change of destination or message key.
             routes: route_hashes(config, &self.table.name),
             // The two conditions are equal if the operator's filter adds no restriction.
             has_all_rows: self.condition == self.are_events,
@@ -309,8 +305,9 @@ impl ResendTable {
         Ok(found.into_iter().map(|found| self.resend_key(router, found)).collect())
     }
 
-    /// Converts a key from the query, and adds the hash by which the core identifies it, which differs from the hash that SQL computes.
-    /// To get the same hash as the core, it has the router extract the key from a stand-in event that has only the key's values.
+    /// Converts a key from the query, and adds the hash by which the core identifies it. To get the
+    /// same hash as the core, it has the router extract the key from a stand-in event that has only
+    /// the key's values.
     fn resend_key(
         &self,
         router: &mut Router,

@@ -53,13 +53,10 @@ pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<
     if xids.is_empty() {
         return Ok(());
     }
-    // Tests can shorten the timeout through `max_wait`.
     let deadline = Instant::now() + VISIBILITY_TIMEOUT.min(sabotage::max_wait());
     let mut attempts = 0;
     loop {
-        // `Progress::now` queries the server's current snapshot.
         let snapshot = Progress::now(session).await?.snapshot;
-        // Each 32-bit transaction ID is widened to 64 bits for the comparison with the snapshot.
         let Some(&xid) = xids.iter().find(|xid| !snapshot.sees(snapshot.widen_xid(**xid))) else {
             return Ok(());
         };

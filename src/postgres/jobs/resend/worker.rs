@@ -27,8 +27,8 @@ use crate::relay::resend::{
 };
 use crate::routing::Router;
 
-/// Tells an idle worker that a job is stored. The monitor gives this signal after each sample that finds an open job, so a job
-/// starts even if its requester cannot reach the active relay. Clones share the signal.
+/// Tells an idle worker that a job is stored. It lets a job start even if its requester cannot
+/// reach the active relay. Clones share the signal.
 #[derive(Clone, Debug, Default)]
 pub struct ResendSignal(Arc<Notify>);
 
@@ -39,8 +39,8 @@ impl ResendSignal {
     }
 }
 
-/// Starts the worker, which resumes an unfinished job. `holder` has the slot and the epoch that fences its writes.
-/// The *epoch* is a stored counter that each takeover increments, so that the writes of a replaced instance fail.
+/// Starts the worker, which resumes an unfinished job. `holder` has the slot and the epoch that
+/// fences its writes.
 pub async fn start(
     session: &SqlSession,
     connector: &Connector,
@@ -132,12 +132,7 @@ impl ResendWorker {
         }
     }
 
-    /// Carries out one step, and gives its result to the machine. A job takes these steps:
-    ///
-    /// 1. `Load` reads the stored job, and `Describe` looks up the tables that it selects.
-    /// 2. `FindKeys` selects the next ordering keys, `Watch` has the core report their new events, and `ListRows` lists their row IDs.
-    /// 3. `Read` reads one page of those rows, and passes it to the core.
-    /// 4. `Save` stores the job's progress, together with the `edits` to the list of incomplete keys.
+    /// Carries out one step, and gives its result to the machine.
     async fn execute(&mut self, step: ResendStep) -> Result<(), Failure> {
         let Self { machine, session, config, router, holder, set, tables, orders, .. } = self;
         let table = |oid: u32| {
@@ -166,8 +161,7 @@ impl ResendWorker {
             ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
                 let session = session.get().await?;
                 let keys = table(oid)?.next_keys(session, router, &cursor).await?;
-                // Resent events must not overtake the *backlog*: the rows that still await their first delivery. If the machine asks for it with
-                // `awaits_backlog`, wait until all of the table's current rows are settled.
+                // Resent events must not overtake the rows that still await their first delivery.
                 if awaits_backlog && !keys.is_empty() {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
                 }
@@ -186,11 +180,11 @@ impl ResendWorker {
             }
             ResendStep::ListRows { oid, keys, mut xids, awaits_backlog } => {
                 let session = session.get().await?;
-                // The slot can stream a commit before queries see it, while the commit waits for a synchronous standby. The listing must
-                // not miss such rows, so it waits for the recently streamed transactions (`xids`) and for the table's current writers.
+                // The listing must not miss a commit that waits for a synchronous standby, so it
+                // waits for the recently streamed transactions (`xids`) and for the table's current
+                // writers.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
-                // `has_all_rows` is `false` if the list was cut off at its size limit.
                 let (rows, has_all_rows) = table(oid)?.list_rows(session, &keys).await?;
                 if awaits_backlog {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
@@ -199,7 +193,6 @@ impl ResendWorker {
             }
             ResendStep::Read { oid, rows, xids } => {
                 let session = session.get().await?;
-                // `xids` are the transactions of the new events that the core has reported. Wait until queries see their rows.
                 until_visible(session, &xids).await?;
                 let rows = table(oid)?
                     .read_rows(session, &holder.slot, &rows, config.source.limits.max_event_size)

@@ -1,7 +1,8 @@
 //! Runs the background task in which a relay applies retention to its tables.
 //!
-//! In each periodic *round*, the task creates upcoming daily partitions, deletes expired rows, and logs why any of them
-//! must be kept. It has a connection of its own, which it closes between rounds.
+//! In each periodic *cleaning round*, the task creates upcoming daily partitions, runs a pass over
+//! each table, and logs why any expired rows must be kept. It has a connection of its own, which it
+//! closes between rounds.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -128,7 +129,6 @@ impl CleanerTask {
     /// Cleans every table, and returns the delay until the next round.
     async fn run_round(&mut self) -> Result<Duration, Failure> {
         let session = self.session.get().await?;
-        // Fail the round if the relay's state tables still await their migration by `pgoutbox init`.
         StateFormat::require_current(session, &self.slot).await?;
         let tables = publication::configured_tables(session, &self.config.source).await?;
 
@@ -146,7 +146,6 @@ impl CleanerTask {
             match self.clean(table).await {
                 Ok(None) => {}
                 Ok(Some(report)) => {
-                    // A row is overdue if it has expired but remains, for example because it is unprocessed or lacks a receipt.
                     overdue_rows += report.overdue;
                     self.log_report(&name, &report);
                 }
@@ -213,8 +212,7 @@ impl CleanerTask {
 
         let step = loop {
             let (session, generation) = self.session.get_with_generation().await?;
-            // The generation changes with each reconnect. `verify_server` then fails if the server has restarted or failed over, because it
-            // may have lost the receipts of rows that this pass has already read.
+            // After a reconnect, `verify_server` must rule out a restart or failover.
             if generation != verified_generation {
                 cleaning.verify_server(session).await?;
                 verified_generation = generation;
@@ -285,8 +283,7 @@ impl CleanerTask {
             return;
         }
 
-        // `held_back` has one entry for each reason to keep expired rows, and its `by` describes who or what needs them. Rows that are
-        // kept for parked events cause no warning.
+        // Rows that are kept for parked events cause no warning.
         let held: Vec<_> = held_back.iter().filter(|it| it.reason != HoldReason::Parked).collect();
         let by = held.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
         if self.warning_has_changed(table, WarningSubject::Rows, by.clone())

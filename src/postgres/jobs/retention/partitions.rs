@@ -17,7 +17,7 @@ use crate::primitives::failure::Failure;
 /// Partitions are created for this many days after today.
 pub const PARTITION_DAYS_AHEAD: i32 = 7;
 
-/// A partition of up to this many blocks (8 MiB) is scanned in milliseconds.
+/// A partition of up to this many blocks is scanned in milliseconds.
 const MAX_SMALL_PARTITION_BLOCKS: i64 = 1024;
 
 /// How long the scan of a larger default partition may block its writers.
@@ -108,8 +108,7 @@ pub struct MissingPartitions {
 impl MissingPartitions {
     /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by day.
     pub async fn find(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
-        // `may_drop_partitions` returns `None` if `init` has not installed the partition functions for this table, which means that
-        // it has not partitioned the table.
+        // Only a table that `init` has partitioned has the partition functions.
         if may_drop_partitions(session, table).await?.is_none() {
             return Ok(None);
         }
@@ -131,8 +130,6 @@ impl MissingPartitions {
             "{WITH_PARTITIONS} SELECT FROM leaf WHERE is_rest AND blocks > {MAX_SMALL_PARTITION_BLOCKS}"
         );
         let is_large = session.query_opt(&operation, &sql, &[&table.sql()]).await?.is_some();
-        // `INHERITED` keeps the SQL session's timeouts, and `with_statement` overrides `statement_timeout`. A statement that exceeds
-        // that timeout fails with the SQLSTATE `CANCELED`.
         let limits = if is_large {
             Limits::INHERITED.with_statement(ATTACH_TIMEOUT)
         } else {

@@ -1,11 +1,7 @@
 //! Compares a table's expired rows with the receipts, before a pass of retention deletes any of them.
 //!
-//! The pass must keep two kinds of rows. An *unaccounted* row is processed but has no receipt, and is *listed* in
-//! `pgoutbox.unaccounted` for the operator. An *uncompared* row needs a receipt, but may have been missed by the
-//! comparison, because it expired, was written or was attached too recently.
-//!
-//! A [`TableReader`] is a relay that reads the table, and its [`Expectation`] says which rows must have a receipt. A
-//! [`TableFile`] is one partition, or an unpartitioned table.
+//! An uncompared row needs a receipt, but may have been missed by the comparison, because it
+//! expired, was written or was attached too recently.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -83,7 +79,7 @@ impl ReceiptProof {
             return Ok(proof);
         }
 
-        // `keep` is the retention period. `current_receipt_horizon` is called only to read the server's clock.
+        // `current_receipt_horizon` is called only to read the server's clock.
         let keep_micros = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
         let now = receipts::current_receipt_horizon(session).await?.time;
         let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
@@ -93,7 +89,7 @@ impl ReceiptProof {
         let is_stable = format!("NOT {}", progress.past_horizon_sql());
         proof.recent =
             Some(Condition::from_sql(format!("({is_expired} AND NOT {is_stable}) IS TRUE")));
-        // `member_oids` are the table and its partitions when it was described, so a partition that was attached since is not known.
+        // A partition that was attached since the table was described is not among its members.
         let members: Vec<_> =
             cleaned_oids.iter().filter(|oid| table.table.member_oids.contains(oid)).collect();
         let is_in_known_partition = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
@@ -108,7 +104,7 @@ impl ReceiptProof {
             if listed.len() >= MAX_UNACCOUNTED {
                 proof.must_keep_all_rows = true;
             }
-            // The list covers all of the relay's tables. `may_be_in` allows for a rename or a restore since a row was listed.
+            // The list covers all of the relay's tables.
             let listed_in_table =
                 listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
             for row in listed_in_table {
@@ -120,7 +116,6 @@ impl ReceiptProof {
                 proof.relays_lacking_receipts.insert(expected.relay.clone());
             }
 
-            // `None` means that no row needs a receipt from this relay.
             if expected.receipts_needed_since.is_none() {
                 continue;
             }
@@ -170,8 +165,8 @@ impl ReceiptProof {
 
     /// Returns whether any of `rows` is uncompared. This is checked just before a partition is dropped.
     ///
-    /// The SQL function `pgoutbox.drop_partition` looks for new rows too, but by the transaction ID in the table's `xid` column. It
-    /// would miss a new row that was inserted with an old value there.
+    /// The SQL function `pgoutbox.drop_partition` looks for new rows too, but would miss one that
+    /// was inserted with an old value in the `xid` column.
     pub(super) async fn has_uncompared(
         &self,
         session: &SqlSession,
@@ -201,7 +196,6 @@ impl ReceiptProof {
         let uncompared = Condition::any(self.uncompared.clone());
         KeptRows {
             unaccounted: Condition::from_sql(unaccounted),
-            // `any` turns the optional condition into one that is false if it is absent.
             behind_transaction: Condition::any(self.recent.clone()).and(&uncompared),
             uncompared,
         }

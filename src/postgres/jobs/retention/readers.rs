@@ -1,9 +1,8 @@
-//! Finds the relays that read a table, and the rows that each of them has processed. Retention deletes a row only once
-//! all of these *readers* have processed it. The *own* relay is the one whose configuration runs the cleaning.
+//! Finds the relays that read a table, and the rows that each of them has processed. The *own*
+//! relay is the one whose configuration runs the cleaning.
 //!
-//! A status column can be configured with two values: `unsent` for a new row, and `sent` for a marked one. A row with any *other status*,
-//! such as `RETRY`, may have been passed over without being sent. It must be kept even if it is later *reset* to `unsent`, because the
-//! slot delivers only inserts.
+//! A row with an [other status](OtherStatus) may have been passed over without being sent. It must
+//! be kept even if it is later *reset* to `unsent`, because the slot delivers only inserts.
 
 use std::sync::Arc;
 
@@ -71,9 +70,9 @@ impl TableReader {
         // `family` has the table, its ancestors and its partitions. This closure returns `None` for a relay that reads none of them.
         let reader = |relay: &StoredState| {
             let is_own = relay.row.slot == slot;
-            // `recorded` is the state as it is stored, and shows which tables the relay reads: its *registry* has the configured table
-            // names and patterns, and an entry for each known table. `state` shows which rows are processed. It differs mainly in that
-            // a state that was copied from another database loses its progress.
+            // `recorded` is the state as it is stored, and shows which tables the relay reads.
+            // `state` shows which rows are processed. It differs mainly in that a state that was
+            // copied from another database loses its progress.
             let no_config = None;
             let recorded = relay.state_assuming_trusted(&family, no_config);
             let state = relay.effective_state(&family, is_own.then_some(source));
@@ -98,7 +97,6 @@ impl TableReader {
                 .filter(reads)
                 .map(|source_table| processed_rows(&state, source_table, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
-            // Collect the rows for which this relay must have receipts. `add_shard` adds those that it reads through one table.
             let mut expected = Expectation::new(relay.set_name(), table, &state, &relays);
             for source_table in family.tables.values().filter(reads) {
                 expected.add_shard(&state, source_table);
@@ -112,7 +110,6 @@ impl TableReader {
                 slot: relay.row.slot.clone(),
                 is_own,
                 expected,
-                // `membership.of` is the number of shards in the set.
                 set: relay
                     .membership()
                     .filter(|membership| membership.of > 1 || membership.is_pending)
@@ -225,8 +222,6 @@ impl TableReader {
 
 /// Returns an SQL condition for further rows that a relay may not have sent because of their status, beyond those that
 /// [`TableReader::other_status`] finds. `table` has the status column of the own relay's configuration.
-///
-/// The state's *leftovers* record which rows had another status when the relay passed over them.
 fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Option<String> {
     if is_own {
         // Until the leftovers are recorded, any `unsent` row may be one that was reset.
@@ -242,7 +237,6 @@ fn possibly_passed_over_rows(state: &State, table: &Table, is_own: bool) -> Opti
     if polls_by_status || OtherStatus::of(table).is_some() {
         return None;
     }
-    // A leftover row is undecided if it still has another status, or was reset.
     let conditions = entry.leftovers.iter().filter_map(|leftovers| leftovers.undecided_rows(table));
     conditions.reduce(|all, next| format!("{all} OR {next}"))
 }

@@ -1,10 +1,11 @@
 //! Counts and deletes the expired rows of a table or partition, for one pass of retention.
 //!
-//! An outbox has no index that would find old rows, so the *sweep* scans one range of blocks at a time. Each count and
-//! each DELETE is a short transaction with a short lock timeout, so it never blocks the application for long.
+//! An outbox has no index that would find old rows, so the sweep scans one range of blocks at a
+//! time. Each count and each DELETE is a short transaction with a short lock timeout, so it never
+//! blocks the application for long.
 //!
-//! An expired row is *deletable* if every *reader* (a relay that reads the table) has processed it, no parked event,
-//! resend or framework needs it, and the comparison with the receipts gives no reason to keep it.
+//! An expired row is *deletable* if every reader has processed it, no parked event, resend or
+//! framework needs it, and the comparison with the receipts gives no reason to keep it.
 
 use std::time::Duration;
 
@@ -61,9 +62,8 @@ pub(super) struct Sweep {
     /// Selects the rows that are still needed. There is one condition for each reader's unprocessed rows, then one for the
     /// rows that parked events need, and finally one for those that a resend needs.
     needed: Vec<Condition>,
-    /// Selects the rows that may be undelivered because of their status column. The configuration names two of its values, `unsent` and
-    /// `sent`, and nothing shows whether a row with any other, such as `RETRY`, was delivered. Such a row stays selected if it is later
-    /// updated to `unsent`, unless the relay polls by that column, because no other relay sends an updated row.
+    /// Selects the rows that may be undelivered because they have, or had, an other status (see
+    /// `OtherStatus`).
     has_other_status: Condition,
     /// Selects the rows of a framework's [unfinished work](super::unfinished).
     is_unfinished: Condition,
@@ -139,7 +139,6 @@ impl Sweep {
     ) -> Self {
         let outbox = &table.table;
         let name = table.table.name.sql();
-        // A reader's `processed` is the SQL condition for the rows that it has processed.
         let processed_by_reader =
             || readers.iter().map(|reader| Condition::from_sql(&reader.processed));
         // A parked event that was too large to copy into `pgoutbox.parked` refers to its outbox row by ID, so that row must stay.
@@ -149,7 +148,6 @@ impl Sweep {
             referenced_ids_sql(outbox)
         ));
         let other_status = TableReader::other_status(readers, outbox);
-        // `other_status` is `None` unless the table has a status column with configured values, and `any` then gives `false`.
         let has_other_status =
             Condition::any(other_status.map(|it| Condition::from_sql(it.condition())));
         let lock = literal(&format!("pgoutbox clean {name}"));
@@ -317,7 +315,6 @@ impl Sweep {
 
     /// Counts the expired rows in the current range of blocks.
     async fn count_expired(&mut self, session: &SqlSession) -> Result<ExpiredRowCounts, Failure> {
-        // Each condition yields one count of `ExpiredRowCounts`.
         let kinds = [
             &self.is_deletable(),
             &self.is_processed.negated(),

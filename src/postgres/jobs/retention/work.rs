@@ -1,16 +1,10 @@
-//! Runs one pass of retention over one table. The cleaner task and `pgoutbox clean` drive it step by step, so that they
-//! can pause in between.
+//! Runs one pass of retention over one table. Its caller drives it step by step, and can pause in
+//! between.
 //!
-//! The pass first compares the expired rows with their receipts. It then *sweeps* each *part*, which is a daily partition
-//! or the whole table, by scanning it in ranges of blocks. A sweep either deletes rows, or only counts them to find out
-//! whether their partition can be dropped. Finally, the pass reports why any expired rows were kept.
-//!
-//! An expired row is kept in these cases:
-//!
-//! - It is *needed*: a relay has not processed it, a parked event must read its oversized values from it, or a resend is running.
-//! - It has an *other status*. The configuration names the status column's values for a new row (`unsent`) and a delivered one (`sent`).
-//!   A row to which the application has given a third value is not known to have been delivered.
-//! - It is *unaccounted*, which means processed without a receipt, or *uncompared*, which means not yet compared with the receipts.
+//! The pass first compares the expired rows with their receipts. It then sweeps each *part*, which
+//! is a daily partition or the whole table. A sweep either deletes rows, or only counts them to
+//! find out whether their partition can be dropped. Finally, the pass reports why any expired rows
+//! were kept.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -41,7 +35,7 @@ use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 pub struct Cleaning {
     table: CleanedTable,
     source: PostgresConfig,
-    /// The relays that read the table. All of them must have processed a row before it is deleted.
+    /// The relays that read the table.
     readers: Vec<TableReader>,
     /// An SQL condition that holds while `readers` is up to date. A failover, a recovery or a new relay makes it false.
     is_current: String,
@@ -114,7 +108,6 @@ impl Cleaning {
 
         let name = &table.table.name;
         let planned: Vec<_> = match table.method {
-            // The extension pg_partman manages this table, so the relay removes nothing.
             CleaningMethod::Partman => Vec::new(),
             CleaningMethod::DropDailyPartitions => {
                 let partitions =
@@ -190,8 +183,6 @@ impl Cleaning {
 
         if !part.sweep.is_over() {
             let deletes_rows = part.partition_to_drop.is_none() && !self.is_dry_run;
-            // With a guard, the sweep deletes rows while that SQL condition holds. Without one, it only counts them. Its step returns
-            // `None` if the guard no longer holds, or if another process is cleaning the table.
             let delete_guard = deletes_rows.then_some(&*self.is_current);
             let Some(found) = part.sweep.step(session, delete_guard).await? else {
                 return self.restart_if_stale(session).await;
@@ -312,8 +303,8 @@ impl Cleaning {
     async fn report_open_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
         // These processed rows could not be compared with their receipts, because they are newer than the open transaction.
         let rows = self.found.behind_transaction;
-        // The transaction can also be why rows count as unprocessed. Unless the table has an `xid` column, which stores each row's
-        // transaction ID, the relay cannot record rows as processed while an older transaction is open.
+        // The transaction can also be why rows count as unprocessed. Unless the table has an `xid`
+        // column, the relay cannot record rows as processed while an older transaction is open.
         let delays_progress = self.found.unprocessed > 0
             && self.source.mode == SourceMode::Wal
             && self.table.table.xid_column.is_none();

@@ -1,13 +1,10 @@
-//! Decides where in a schedule table's index each *round*, one attempt to move due rows, starts its scan.
-//!
-//! A *schedule table* holds future events, which the relay *moves* to the outbox when they are due. Its index is on
-//! `(deliver_at, schedule_id)`.
+//! Decides where in a schedule table's index each round starts its scan.
 //!
 //! While an old snapshot holds back vacuum, the entries of moved and canceled rows stay at the start of the index, and a
 //! *full scan* from there visits them all. Full scans then run less often, and other scans start after the dead entries.
 //!
-//! A row is *blocked* if it must wait for an earlier row of its key that is locked or being retried. A round visits a
-//! limited number of rows, so a scan can take several rounds to get past the blocked ones.
+//! A round visits a limited number of rows, so a scan can take several rounds to get past the
+//! blocked ones.
 
 use std::time::Duration;
 
@@ -98,7 +95,7 @@ mod tests {
     use super::*;
     use crate::postgres::jobs::schedule::pace::MOVE_INTERVAL;
 
-    /// A round begins every `MOVE_INTERVAL`, which is 250 ms.
+    /// The number of rounds in a minute, at one per `MOVE_INTERVAL`.
     const ROUNDS_PER_MINUTE: u32 = 240;
 
     /// Simulates one minute of rounds whose scans each take `cost_millis`, and counts the full scans.

@@ -1,12 +1,12 @@
 //! Records a schedule table's own columns, to notice when a migration drops one and thereby destroys its pending values.
 //!
-//! A *schedule table* holds events until they are due, when the *mover* task moves them to the outbox. A *loss* records that the
-//! column with a given name was dropped or replaced, so that the pending rows may lack its values. A migration from before the first
-//! record goes unnoticed.
+//! A *loss* records that the column with a given name was dropped or replaced, so that the pending
+//! rows may lack its values. A migration from before the first record goes unnoticed.
 //!
-//! A rename keeps a column's number, whereas a dropped and added column gets a new one. All shards share the history. It is JSON in
-//! the column `polled` of `pgoutbox.relay`, in the row `<set>/<table>/schedule/state`, which earlier releases ignore. `<set>` is the
-//! name of the set of shards, or else of the slot. Only `init` and the mover write it.
+//! A column is recognized by its number (`attnum`), which a rename keeps. All shards share the
+//! history. It is JSON in the column `polled` of `pgoutbox.relay`, in the row
+//! `<set>/<table>/schedule/state`, which earlier releases ignore. `<set>` is the name of the set of
+//! shards, or else of the slot. Only `init` and the mover write it.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ SELECT DISTINCT unnest(names) AS name FROM (
     SELECT $lost_columns$ FROM $schedule$ AS candidate WHERE error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now()
 ) AS due";
 
-/// The same for the first rows that are not due yet. The `LIMIT` keeps `check` quick.
+/// Lists those columns for the first rows that are not due yet. The `LIMIT` keeps `check` quick.
 const LOST_IN_PENDING_ROWS: &str = "
 SELECT DISTINCT unnest(names) AS name FROM (
     SELECT $lost_columns$ AS names FROM $schedule$ AS candidate

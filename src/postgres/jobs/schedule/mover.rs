@@ -1,8 +1,7 @@
 //! Runs the task that moves due rows from the schedule tables to their outboxes, while the relay can deliver events.
 //!
-//! In each interval, the tables share an *allowance* of rows, which depends on the relay's backlog. A *round* moves one
-//! batch of one table. The move is a single round trip, so a frozen relay holds no lock. A row that fails temporarily is
-//! *deferred* to a later retry, and *blocks* the later rows of its key until then.
+//! In each interval, the tables share an *allowance* of rows, which depends on the relay's backlog.
+//! The move is a single round trip, so a frozen relay holds no lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +111,6 @@ async fn run(
 struct TableMover {
     table: ScheduleTable,
     source: Arc<PostgresConfig>,
-    /// Decides where in the table's index the next scan starts, so that it can skip the entries of moved rows.
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
     max_batch_rows: u64,
@@ -200,7 +198,6 @@ impl TableMover {
             includes_retries,
         };
         match round.run(session).await {
-            // `next` is where the next scan may start, and `moved` is `None` if no move was attempted.
             Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
                 let hit_scan_limit = moved.as_ref().is_some_and(|moved| moved.hit_scan_limit);
                 self.cursor.advance(began, scan_time, next, hit_scan_limit);
@@ -256,7 +253,6 @@ impl TableMover {
 }
 
 fn log_failure(failure: &Failure, limit: &mut LogLimit) {
-    // `admit` allows one warning per `LOG_INTERVAL`, and returns how many it has suppressed since the last.
     if let Some(suppressed) = limit.admit(Instant::now()) {
         warn!(%failure, suppressed, "scheduled events are delayed; retrying");
     }

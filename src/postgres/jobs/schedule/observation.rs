@@ -25,7 +25,8 @@ pub(super) struct ObservedColumn {
     pub(super) name: String,
     pub(super) number: i16,
     is_own: bool,
-    /// The constant default that the rows have which are older than the column, as far as the catalog still shows it.
+    /// The constant default of the rows that are older than the column, as far as the catalog still
+    /// shows it.
     pub(super) initial_default: Option<String>,
 }
 

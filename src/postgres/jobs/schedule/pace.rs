@@ -1,7 +1,7 @@
 //! Limits how many scheduled events are moved to the outbox in each interval.
 //!
-//! *Live* events, which the application inserts directly, queue behind the moved ones. The limit therefore keeps the
-//! relay's backlog at about what the sink delivers in two intervals.
+//! The events that the application inserts directly queue behind the moved ones. The limit
+//! therefore keeps the relay's backlog at about what the sink delivers in two intervals.
 
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ pub(super) struct RelayLoad {
 
 impl RelayLoad {
     pub(super) fn new(received: u64, relay: &RelayStatus) -> Self {
-        // The relay is under pressure if its slot lags by more than the setting `wal_budget`. It then parks all waiting events, so new
-        // events queue behind the parked ones. Otherwise, an event is parked because of a rejection, and delays only its own key. The
-        // backlog then consists only of the events in memory.
+        // Under pressure, the relay parks all waiting events, so new events queue behind the parked
+        // ones. Otherwise, an event is parked because of a rejection, and delays only its own key.
+        // The backlog then consists only of the events in memory.
         let has_pressure = relay.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         let backlog = if has_pressure { relay.undelivered() } else { relay.window_events };
         Self { received, undelivered: relay.undelivered(), backlog }
@@ -74,8 +74,9 @@ mod tests {
     use super::*;
     use crate::relay::report::state::{BudgetState, BudgetStatus};
 
-    /// Simulates 100 intervals, in each of which the sink delivers `capacity` events and the application inserts `live`
-    /// ones. Returns the size of the last batch, and the final backlog.
+    /// Simulates 100 intervals, in each of which the sink delivers `capacity` events and the
+    /// application inserts `live` ones directly. Returns the size of the last batch, and the final
+    /// backlog.
     fn steady_state(capacity: u64, live: u64) -> (u64, u64) {
         let mut pace = MovePace::default();
         let mut received = 0;

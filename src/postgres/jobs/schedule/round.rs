@@ -1,12 +1,12 @@
-//! Runs the SQL of one *round*, in which the mover task moves a batch of due rows from a schedule table to its outbox.
+//! Runs the SQL of one move round.
 //!
-//! A round begins with a read-only *probe*. If a row is due, catalog queries and the move follow. A row whose move fails
-//! keeps the message in its `error` column. If that error is temporary, the row is *deferred* until `schedule_retry_at`.
-//! A deferred or locked row *blocks* the later rows of its key. A *position* is a pair `deliver_at, schedule_id`.
+//! A round begins with the read-only query [`PROBE`], which finds out whether a row is due. If one
+//! is, catalog queries and the move follow.
 //!
-//! The statements are templates with `$name$` placeholders. [`FRAGMENTS`] and [`MoveRound::sql`] fill in most of them.
-//! The table supplies its name (`$schedule$`, and `$schedule_name$` as a literal), the possible names of its aggregate ID
-//! column (`$keys$`), and a query for the logical replication subscription that writes it (`$subscription$`).
+//! [`FRAGMENTS`] and [`MoveRound::sql`] fill in most placeholders. The table supplies its name
+//! (`$schedule$`, and `$schedule_name$` as a literal), the possible names of its aggregate ID
+//! column (`$keys$`), and a query for the logical replication subscription that writes it
+//! (`$subscription$`).
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// The statement timeout of a scan for due rows. It equals that of the probe.
+/// The statement timeout of a scan for due rows. It equals that of [`PROBE`].
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits while a batch is selected. The lock timeout is below `deadlock_timeout`, so the relay
@@ -28,8 +28,9 @@ pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 const SELECT_LIMITS: Limits =
     Limits::INHERITED.with_statement(SCAN_TIMEOUT).with_lock(Duration::from_millis(100));
 
-/// How many deferred rows one move retries, as SQL. `move.sql` uses at most 50 subtransactions, because more than 64 would slow down
-/// every snapshot on the server. Each retried row takes one of them, so this limit leaves half for the other rows.
+/// How many deferred rows one move retries, as SQL. `move.sql` limits its subtransactions, because
+/// more than 64 would slow down every snapshot on the server. Each retried row takes one, and this
+/// limit leaves enough for the other rows.
 const MAX_RETRIED_ROWS: &str = "25";
 
 /// The SQLSTATE `null_value_not_allowed`, which `select.sql` raises if a migration has destroyed a value of a due row.
@@ -39,12 +40,13 @@ const LOST_VALUES: &str = "22004";
 const SELECT: &str = include_str!("select.sql");
 /// Inserts the locked rows into the outbox, and deletes them from the schedule table.
 const MOVE: &str = include_str!("move.sql");
-/// Returns whether any row or retry is due, the position from which to scan, and the seconds that the probe took.
-/// The array `due` has the `ctid` of the first due row, if any. `OFFSET 0` keeps the planner from repeating that search for each use.
+/// Returns whether any row or retry is due, the position from which to scan, and the seconds that
+/// this query took. The array `due` has the `ctid` of the first due row, if any. `OFFSET 0` keeps
+/// the planner from repeating that search for each use.
 const PROBE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL, $first_due$, $elapsed$
     FROM (SELECT ARRAY($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1) AS due OFFSET 0) AS found";
-/// Returns the subscription that writes the table, and the name of its aggregate ID column. This is separate from the
-/// probe, which an idle relay repeats four times a second.
+/// Returns the subscription that writes the table, and the name of its aggregate ID column. This is
+/// separate from [`PROBE`], which an idle relay repeats in every interval.
 const CATALOG: &str = "SELECT $subscription$,
     (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
@@ -65,7 +67,8 @@ const FRAGMENTS: [(&str, &str); 10] = [
     ("$first_due$", "coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$ WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$)"),
     // This is the position at the time `$lookback$`.
     ("$recent$", "pg_catalog.format('%L, 0', $lookback$)"),
-    // Every scan covers the last 5 s again, because a row that is due now may commit a little later.
+    // Every scan covers the last few seconds again, because a row that is due now may commit a
+    // little later.
     ("$lookback$", "now() - interval '5 s'"),
     ("$elapsed$", "extract(epoch FROM clock_timestamp() - now())"),
 ];
@@ -74,8 +77,7 @@ const FRAGMENTS: [(&str, &str); 10] = [
 pub(super) struct MoveRound<'a> {
     pub(super) table: &'a mut ScheduleTable,
     pub(super) source: &'a PostgresConfig,
-    /// The position at which the scan starts, and the keys that rows before that position block. `blocked_keys` is `None` if there are
-    /// too many such keys to remember.
+    /// The position at which the scan starts, and the keys that rows before that position block.
     pub(super) start: &'a ScanStart,
     /// The most rows to move.
     pub(super) batch_rows: u64,
@@ -169,8 +171,7 @@ impl MoveRound<'_> {
             total_time,
         ] = first_row_values(&moved);
         Ok(RoundOutcome {
-            // The position is empty if another relay was moving rows. This `followed_by` builds the start of the next scan, whose
-            // blocked keys stay unknown if there were already too many.
+            // The position is empty if another relay was moving rows.
             next: (!position.is_empty()).then(|| self.start.followed_by(position, blocked_keys)),
             subscription: None,
             scan_time: parse_seconds(probe_time) + parse_seconds(scan_time),

@@ -1,7 +1,7 @@
 //! Redacts the `error` column of a schedule table for status output and logs.
 //!
-//! A schedule table holds future events until they are due. Its column `error` says why a due row could not be moved to the outbox, as
-//! `SQLSTATE: message`. The server's message can quote the payload, so it is never shown.
+//! That column says why a due row could not be moved to the outbox, as `SQLSTATE: message`. The
+//! server's message can quote the payload, so it is never shown.
 
 use serde::Deserialize;
 

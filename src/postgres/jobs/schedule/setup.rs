@@ -1,9 +1,8 @@
 //! Builds the idempotent statements with which `init` creates a schedule table, repairs it, and lets the relay use it.
 //!
-//! A schedule table holds the events of an outbox that are not due yet. The statements are templates, whose `$name$`
-//! placeholders [`ScheduleTable::sql`] fills in.
-//! `$outbox$`, `$schedule$` and `$grantee$` are the two tables and the relay's role as identifiers. `$outbox_name$`,
-//! `$schedule_name$` and `$role$` are the same as string literals.
+//! In the templates, `$outbox$`, `$schedule$` and `$grantee$` are the two tables and the relay's
+//! role as identifiers. `$outbox_name$`, `$schedule_name$` and `$role$` are the same as string
+//! literals.
 
 use serde::Deserialize;
 

@@ -1,12 +1,7 @@
-//! Reads the state of a schedule table, for the monitor and the commands `check`, `wait` and `trace`. Only `trace` reads
-//! rows that are not due.
+//! Reads the state of a schedule table, and looks up its rows.
 //!
-//! A *schedule table* holds future events, which the relay moves to the outbox once they are *due*, at their time `deliver_at`.
-//! `schedule_id` identifies a row in that table, and `schedule_created_at` is the time of its insertion.
-//!
-//! A row that could not be moved to the outbox has an `error`. It is *retried* if it also has a `schedule_retry_at`, and
-//! has otherwise *failed* until an operator acts. Errors are redacted, because they can quote a payload. The statements
-//! are templates, whose `$name$` placeholders [`ScheduleTable::sql`] fills in.
+//! A row with an `error` is *retried* if it is deferred, and has otherwise *failed* until an
+//! operator acts. Errors are redacted, because they can quote a payload.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -33,10 +28,10 @@ struct UnredactedRow {
 /// ID is assigned only when the row is moved to the outbox, so the expression falls back to the row's `schedule_id`.
 const EVENT_ID: &str = "coalesce((SELECT min(to_jsonb(found.*) ->> id.name) FROM unnest($ids$) AS id (name)), 'schedule_id ' || schedule_id)";
 
-/// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan stops at 10,000 rows.
+/// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan
+/// stops at a row limit.
 ///
-/// `$due_since$` is the later of a row's due time and its insertion. `$subscription$` is the name of a logical replication
-/// subscription that writes the table, or NULL.
+/// [`ScheduleTable::sql`] fills in the placeholders.
 const STATUS: &str = "
 WITH due AS (
     (SELECT $due_since$ AS since FROM $schedule$ WHERE error IS NULL AND deliver_at <= now() ORDER BY deliver_at, schedule_id LIMIT 10000)
@@ -188,7 +183,6 @@ impl ScheduleTable {
         source: &PostgresConfig,
     ) -> Result<ScheduleStatus, Failure> {
         self.describe_outbox(session, source).await?;
-        // An obstacle is a problem that keeps all rows from being moved.
         let mut obstacle = self.obstacle(session).await?;
         if obstacle.is_none() {
             Box::pin(self.observe_columns(session, source)).await?;
@@ -239,7 +233,8 @@ impl ScheduleTable {
         session.has_rows(&self.error_context(), INDEX_SCAN_LIMITS, &sql).await
     }
 
-    /// Returns the first 20 rows that have `value` in the column for `role`, which is the event ID or the aggregate ID.
+    /// Returns the first few rows that have `value` in the column for `role`, which is the event ID
+    /// or the aggregate ID.
     pub async fn find(
         &self,
         session: &SqlSession,

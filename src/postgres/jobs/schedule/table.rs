@@ -1,6 +1,4 @@
-//! Describes a *schedule table*, which holds the events of one outbox until they are due and are *moved* there.
-//!
-//! All statements on such a table are templates with `$name$` placeholders, which this module fills in.
+//! Describes a schedule table, and fills in the placeholders of the statements on it.
 //!
 //! After a migration, the configuration, the outbox and the schedule table may each have another name for the same column.
 //! [`ScheduleTable::describe_outbox`] reads the history that relates them. Without it, the statements use the configured names.
@@ -153,7 +151,7 @@ impl ScheduleTable {
             .await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let Some(problem) = row.get(0) else { return Ok(None) };
-        // If the query names no fix, advise running `pgoutbox init` (`INIT`) as an administrator.
+        // If the query names no fix, advise running `pgoutbox init` as an administrator.
         let fix = row.get(1).map_or_else(|| format!("`{INIT} --url ADMIN`"), str::to_owned);
         Ok(Some(self.obstacle_failure(problem).fix(fix)))
     }
@@ -258,7 +256,6 @@ impl ScheduleTable {
             .unzip();
         let (former_names, current_names): (Vec<_>, Vec<_>) =
             self.renamed_columns().into_iter().unzip();
-        // This is the database role, which `$role$` needs as a string literal and `$grantee$` as an identifier.
         let role = |quote: fn(&str) -> String| {
             self.role.as_deref().map_or("current_user".to_owned(), quote)
         };
@@ -266,7 +263,6 @@ impl ScheduleTable {
         fill_template(
             &template,
             &[
-                // Each table is available as an identifier and, with the suffix `_name`, as a string literal.
                 ("$outbox$", &outbox),
                 ("$outbox_name$", &literal(&outbox)),
                 ("$schedule$", &schedule),

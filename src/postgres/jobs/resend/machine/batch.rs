@@ -1,16 +1,8 @@
-//! Resends a *batch*: the keys whose row IDs one query has listed. It chooses the rows of each page, and passes the core's
-//! reports to their keys. The core also *notes* the IDs of these keys' *live* events, which it delivers normally meanwhile, so
-//! that the batch can repeat them after the old ones.
+//! Resends one batch of keys. It chooses the rows of each page, and passes the core's reports to
+//! their keys.
 //!
 //! Earlier keys are served first, so that a restart or a cancellation finds few unfinished keys.
-//!
-//! A key's *replay* tracks its rows, which are sorted by *place*: their position within the key. A key has *begun* once
-//! one of its events may have been sent, and must then be finished or recorded as incomplete. It *catches up* by asking
-//! the core for its noted events. The job's [`JobRange`] holds the begun keys and the *cursor*, from which a restart
-//! resumes. *Paced* rows are those that count against the rate limit.
-//!
-//! [`Pacing`] limits the job's rate and the rows in flight, and a [`PageBudget`] is what it allows for one page. The
-//! [`IncompleteList`] records the incomplete keys. The submodule `listing` builds a batch from the listed rows.
+//! The submodule `listing` builds a batch from the listed rows.
 
 mod listing;
 
@@ -43,8 +35,7 @@ pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
 /// rows, the batch begins no further key.
 const MAX_STORED_REJECTIONS: usize = 2000;
 
-/// The replays of a batch's keys. Each key has two hashes: its *number* (`i64`), which SQL computes and by which the
-/// keys are sorted, and the one by which the core identifies the ordering key (`u64`).
+/// The replays of a batch's keys.
 #[derive(Debug, Default)]
 pub(super) struct KeyBatch {
     /// The keys that the cursor has not passed, by number.
@@ -76,8 +67,7 @@ struct SentRow {
     index: usize,
     bytes: usize,
     sent_at: Instant,
-    /// Whether a rejection of this row is acceptable, and does not make its key incomplete. That is so if the event is stored as
-    /// parked, skipped or a dead letter, or if its route discards rejected events.
+    /// Whether a rejection of this row is acceptable; see [`RowState`].
     is_optional: bool,
 }
 
@@ -133,8 +123,7 @@ impl KeyBatch {
                 ReplayEnd::KeyEnds => range.pass_key(&replay, list),
             }
         }
-        // Then move the cursor past the settled rows of the first unfinished key. `replay.checkpoint` returns the place from which that
-        // key can resume, and `range.checkpoint` puts the cursor there.
+        // Then move the cursor past the settled rows of the first unfinished key.
         if let Some(replay) = self.replays.values().next()
             && let Some(place) = replay.checkpoint()
         {
@@ -198,8 +187,8 @@ impl KeyBatch {
         std::mem::take(&mut self.noted_xids)
     }
 
-    /// Builds the page for the core. `rows` has as many of the requested rows as fit into a page, with `None` for a deleted one.
-    /// `last_ticket` is the sequence number of the last submitted event, and is incremented for each event of the page.
+    /// Builds the page for the core. `rows` has as many of the requested rows as fit into a page,
+    /// with `None` for a deleted one.
     pub(super) fn on_read(
         &mut self,
         rows: Vec<Option<ReadRow>>,
@@ -220,8 +209,8 @@ impl KeyBatch {
         for (&key, read) in requested_keys.iter().zip(rows) {
             let Some(replay) = self.replays.get_mut(&key) else { continue };
             range.begin_key(key);
-            // After a failure, the core *pauses* a key: it withholds the key's later resent events. Once every row that was read is
-            // settled, the page tells the core to resume the key.
+            // After a failure, the core withholds the key's later resent events. Once every row
+            // that was read is settled, the page tells the core to resume the key.
             if replay.is_idle() {
                 page.resumed.extend(replay.key().ordering_key);
             }
@@ -292,9 +281,9 @@ impl KeyBatch {
             ResendResult::Acknowledged { concurrency } => {
                 pacing.on_acknowledged(now - sent.sent_at, *concurrency);
             }
-            // `pauses_key` is set if the receiver may deduplicate. The rejection is then stored, so that the row is not sent again after
-            // a restart. Such a receiver could accept the row at the second attempt, discard the key's later events as duplicates, and
-            // so be left with this old event as the key's last one.
+            // `pauses_key` is set if the receiver may deduplicate. The rejection is then stored, so
+            // that the row is not sent again after a restart. See `JobRange::add_rejection` for the
+            // reason.
             ResendResult::Rejected(..) if outcome.pauses_key => {
                 if replay.key().ordering_key.is_some()
                     && let Some(row) = replay.rows().get(sent.index)
@@ -346,10 +335,8 @@ impl KeyBatch {
     /// Settles a key's rows, and updates the sets of failing and unfinished keys.
     fn settle(&mut self, key: i64, range: &mut JobRange, now: Instant) {
         let Some(replay) = self.replays.get_mut(&key) else { return };
-        // `settle_rows` counts the key's leading rows that have an outcome in the job's progress. If one of them must be sent again, it
-        // returns that row's failed attempt.
         if let Some(attempt) = range.settle_rows(replay) {
-            // The wait reason tells the operator why the job makes no progress. Only the first failure of such a wait is logged.
+            // Only the first failure of a wait is logged.
             if !range.has_wait_reason() {
                 warn!(failure = %attempt.failure, "cannot resend events; retrying");
             }

@@ -1,9 +1,7 @@
 //! Tracks, for one ordering key, which destinations a resend may leave with an old event as the last one that they received.
 //!
-//! A resend *rewinds* a key at a destination when an old event arrives there. The key is *incomplete* at that destination if
-//! its newest events then fail to follow. The `KeyReplay` that resends the key reports here what becomes of each row.
-//!
-//! A row's *place* is its position within its key. A *live* event is one that the relay delivers normally during the resend.
+//! A resend *rewinds* a key at a destination when an old event arrives there. The key is
+//! *incomplete* at that destination if its newest events then fail to follow.
 
 use super::interface::ResendRow;
 use crate::postgres::store::incomplete::{IncompleteCause, MissingEvents};
@@ -179,7 +177,6 @@ impl DestinationState {
 
 #[cfg(test)]
 mod tests {
-    // `row(n)` returns the row at place `n` of an example key.
     use super::super::fixture::row;
     use super::*;
 

@@ -1,7 +1,6 @@
 //! Represents a resend job's position within its current table.
 //!
-//! A job sends rows in the order of `(key, place)`. `key` is a hash of the row's ordering key, and `place` is the row's position
-//! among the rows of that key.
+//! A job sends rows in the order of their key's number, and then of their place.
 //!
 //! The stored form is a key and a place, whose extreme values have special meanings. This module converts between that form
 //! and [`JobCursor`], so that the rest of the machine need not know them.

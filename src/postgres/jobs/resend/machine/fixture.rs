@@ -2,11 +2,10 @@
 
 use super::interface::{ResendKey, ResendRow};
 
-/// The hash by which SQL sorts the example key. Its value is arbitrary.
+/// The number of the example key, which is arbitrary.
 pub(super) const KEY: i64 = 7;
 
-/// Returns the example key, whose resend starts at `row(1)`. A key has two hashes, which are both arbitrary here. SQL computes `key`
-/// to sort the keys of a resend, whereas `ordering_key` is the hash by which the relay's core knows the same key.
+/// Returns the example key, whose resend starts at `row(1)`.
 pub(super) fn key() -> ResendKey {
     ResendKey {
         key: KEY,

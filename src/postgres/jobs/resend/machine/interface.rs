@@ -1,8 +1,4 @@
 //! Defines the steps that the resend state machine asks its worker to perform, and the results that the worker returns.
-//!
-//! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
-//! key. *Live* events are those that the relay delivers normally during the resend. A key is *incomplete* if a destination may
-//! have received its old events again, but not its newest one after them.
 
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -12,7 +8,7 @@ use crate::postgres::store::incomplete::{IncompleteEdit, IncompleteKey};
 use crate::postgres::store::resend_job::{ResendJob, TableLayout};
 use crate::report::resend::ResendCursor;
 
-/// The most keys in one *batch*: the keys whose rows are listed by one query and then resent together.
+/// The most keys in one batch.
 pub const MAX_BATCH_KEYS: usize = 5000;
 
 /// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`,
@@ -32,8 +28,8 @@ pub enum ResendStep {
     Describe(Box<ResendJob>),
     /// Select the table's next keys after the cursor, and call `on_keys`.
     FindKeys { oid: u32, cursor: ResendCursor, awaits_backlog: bool },
-    /// Have the core record the IDs of live events for exactly the keys with these [`ResendKey::ordering_key`] hashes, and call
-    /// `on_watched`. Live events can overtake the resent ones, so the job repeats them afterwards.
+    /// Have the core record the IDs of live events for exactly the keys with these
+    /// [`ResendKey::ordering_key`] hashes, and call `on_watched`.
     Watch(Vec<u64>),
     /// List the IDs of these keys' rows, and call `on_rows`.
     ListRows { oid: u32, keys: Vec<ResendKey>, xids: Vec<u32>, awaits_backlog: bool },
@@ -47,7 +43,8 @@ pub enum ResendStep {
     Wait(Option<Instant>),
 }
 
-/// The relay's rate limit and window size. A resend uses at most half of each, to leave room for live events.
+/// The relay's rate limit and window size. A resend uses only a share of each, to leave room for
+/// live events.
 #[derive(Clone, Copy, Debug)]
 pub struct ResendLimits {
     /// The rate limit in events per second, if there is one.
@@ -70,7 +67,7 @@ pub struct SelectedTable {
 /// An ordering key with rows to resend, or an event that has no ordering key.
 #[derive(Clone, Debug)]
 pub struct ResendKey {
-    /// The key's number: a hash that SQL computes, which determines the order of keys.
+    /// The key's number.
     pub key: i64,
     /// The hash by which the core identifies the key; `None` for an event without an ordering key.
     pub ordering_key: Option<u64>,
@@ -92,8 +89,8 @@ impl ResendKey {
 pub struct ResendRow {
     /// The number of the row's key.
     pub key: i64,
-    /// The value of the table's identity or serial column, or else the row's creation time in microseconds, or else 0.
-    /// Rows can share a place.
+    /// The value of the table's order column, or else the row's creation time in microseconds, or
+    /// else 0. Rows can share a place.
     pub place: i64,
     pub id: String,
 }

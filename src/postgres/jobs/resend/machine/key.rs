@@ -1,6 +1,6 @@
-//! Resends the rows of one ordering key, for the batch that contains it. Rows settle in the order of their *place*, their
-//! position within the key. After a failure, the core *pauses* the key by withholding its later events, and the replay resumes at
-//! the first unsettled row.
+//! Resends the rows of one ordering key, for the batch that contains it. Rows settle in the order
+//! of their places. After a failure, the core *pauses* the key by withholding its later events, and
+//! the replay resumes at the first unsettled row.
 //!
 //! ```text
 //!            an outcome pauses the key              nothing is in flight, and a row has failed
@@ -13,11 +13,7 @@
 //! A key is *stopped* when the job no longer retries it. It still goes through these phases: its remaining rows are routed but
 //! not sent, to learn which destinations lack them.
 //!
-//! *Live* events, which the relay delivers normally meanwhile, may overtake the resent ones. The core notes their IDs, and the
-//! replay repeats them last; see [`CatchUp`].
-//!
-//! A *replay* is the resend of one key within a *batch*, the set of keys that the job works on together. The job first *lists* the IDs
-//! of their rows, and then *reads* and sends the rows in pages. A row is *paced* if it counts against the job's rate limit.
+//! The replay repeats the key's live events last; see [`CatchUp`].
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +35,6 @@ use crate::report::resend::ResendProgress;
 /// The rows of one key, and how far they have been resent.
 #[derive(Debug)]
 pub(super) struct KeyReplay {
-    /// The key's number, the core's hash of its ordering key if it has one, and the place of its first selected row.
     key: ResendKey,
     scope: ReplayScope,
     /// The rows that were listed from the table, followed by the noted live events.
@@ -55,7 +50,6 @@ pub(super) struct KeyReplay {
     /// Whether this key is already in [`ResendProgress::stopped`], the count of failed keys that the operator sees. A key is added
     /// at its first schema violation, although its remaining rows are still sent.
     is_counted_as_stopped: bool,
-    /// Tracks which destinations may be left without the key's newest event.
     completeness: Completeness,
 }
 
@@ -170,7 +164,6 @@ impl KeyReplay {
         &self.key
     }
 
-    /// The key's number: a hash that SQL computes, by which a table's keys are ordered.
     pub(super) fn number(&self) -> i64 {
         self.key.key
     }
@@ -222,7 +215,8 @@ impl KeyReplay {
             && matches!(self.catch_up, CatchUp::Disabled | CatchUp::Done)
     }
 
-    /// Whether the next row counts against the rate limit. Repeated live events and the rows of a stopped key do not.
+    /// Whether the next row is *paced*: it counts against the rate limit. Repeated live events and
+    /// the rows of a stopped key are not.
     pub(super) fn is_paced(&self) -> bool {
         self.next_index() < self.listed_count && self.stop.is_none()
     }
@@ -236,7 +230,7 @@ impl KeyReplay {
         self.catch_up == CatchUp::Requested
     }
 
-    /// Returns the rows to send now, and deducts them from `budget`, which limits the rows of the page being built.
+    /// Returns the rows to send now, and deducts them from `budget`.
     pub(super) fn select_rows(&self, budget: &mut PageBudget, now: Instant) -> &[ResendRow] {
         if self.awaits_live_events() {
             return &[];
@@ -354,7 +348,6 @@ impl KeyReplay {
                     let stop_failure =
                         self.stop.as_mut().and_then(|stop| stop.unreported_failure.take());
                     let reason = stop_failure.as_ref().unwrap_or(reason);
-                    // `log_not_sent` logs a warning, and returns the line that describes this row in the resend's report.
                     progress.add_not_sent(log_not_sent(&row.id, reason));
 
                     // A key with schema violations is reported to the operator as stopped, but only once.

@@ -1,9 +1,6 @@
 //! Keeps the resend state machine's copy of the incomplete keys, and the edits to them that are not stored yet.
 //!
-//! A key is *incomplete* if a destination may have received its old events again, but not its newest one after them. A *live*
-//! event, which the relay delivers normally, completes it again. Edits are stored in the same transaction as the job's cursor.
-//!
-//! An entry's `missing` describes the key's final events that a destination has not acknowledged.
+//! Edits are stored in the same transaction as the job's cursor.
 
 use bytes::Bytes;
 use tracing::{info, warn};

@@ -1,10 +1,10 @@
-//! Limits the resent events in flight, so that the relay's normal (*live*) events wait only briefly behind them.
+//! Limits the resent events in flight, so that live events wait only briefly behind them.
 //!
 //! A resend job first sends the rows that it has selected for a key. These are *paced*: they obey the rate limit and the *depth*, a limit
 //! on one key's events in flight that adapts to the destination's latency.
 //!
-//! Live events of that key may be delivered meanwhile. The job then repeats those too, so that the key ends with its newest event. These
-//! repeats are not paced, because the core may be holding back the key's further live events until the repeats are sent.
+//! The job then repeats the key's live events. These repeats are not paced, because the core may be
+//! holding back the key's further live events until the repeats are sent.
 
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use tokio::time::Instant;
 
 use super::interface::ResendLimits;
 
-/// The size limit of a *page*: the rows that one query reads and passes to the core. At most two pages are in flight.
+/// The size limit of a page. At most two pages are in flight.
 pub const MAX_PAGE_BYTES: usize = 1 << 20;
 const MAX_PAGE_EVENTS: usize = 500;
 /// A slower acknowledgement reduces the depth, and a faster one increases it.
 const TARGET_LATENCY: Duration = Duration::from_millis(200);
-/// The lowest depth. It allows one event of a key to be on its way to the destination, while the next waits in the core's queue.
+/// The lowest depth. It allows one event of a key to be in flight, while the next waits in the
+/// core's queue.
 const MIN_DEPTH: usize = 2;
 const INITIAL_DEPTH: usize = 16;
 /// The number of parallel requests that is assumed if the sink reports none.

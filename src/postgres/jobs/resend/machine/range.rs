@@ -1,20 +1,16 @@
-//! Maintains a resend job's stored state: its table, its cursor, and the *open range* of keys that may have received
-//! only some of their events. A *replay* is the resend of one key.
+//! Maintains a resend job's stored state: its table, its cursor, and its open range.
 //!
 //! ```text
 //!   finished keys │ begun keys │ reserved keys │ untouched keys
 //!               cursor   last_begun_key     started
 //! ```
 //!
-//! A key has *begun* once one of its events may have been sent. Before that, it is *reserved* by storing it or a later key in
-//! `job.progress.started`. After a restart, every reserved key counts as begun. The cursor passes a key only once it is complete,
-//! certainly untouched, or recorded as *incomplete*: its old events may have arrived again, but not its newest one after them.
+//! A key is reserved by storing it or a later key in `job.progress.started`. After a restart, every
+//! reserved key counts as begun. The cursor passes a key only once it is complete, certainly
+//! untouched, or recorded as incomplete.
 //!
-//! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
-//! key.
-//!
-//! An *earlier release* is an older version of pgoutbox, which may have run the job before an upgrade. It stores `started` only after
-//! sending, so further keys may have begun. `layout.is_lagging` is set until this relay has found and reserved those keys.
+//! An earlier release stores `started` only after sending, so further keys may have begun.
+//! `layout.is_lagging` is set until this relay has found and reserved those keys.
 //!
 //! [`tables`] moves the range from table to table, and [`entries`] records the keys that it leaves incomplete.
 
@@ -69,13 +65,12 @@ pub(super) enum JobOrigin {
 
 impl JobRange {
     pub(super) fn new(job: ResendJob, slot: String, origin: JobOrigin) -> Self {
-        // `current_layout` returns `job.layout` only if it was stored at the job's present position. It returns `None` for a new job, and
-        // for one that an earlier release has advanced. Only an inherited job can be of the second kind.
+        // There is no current layout for a new job, or for one that an earlier release has
+        // advanced. Only an inherited job can be of the second kind.
         let layout = job.current_layout().cloned().unwrap_or_else(|| ResendLayout {
             is_lagging: origin == JobOrigin::Inherited,
             ..ResendLayout::default()
         });
-        // The stored key can be a sentinel for "before the first key", which `decode_last_key` turns into `None`.
         let last_begun_key =
             job.progress.started.as_ref().and_then(|(_table_name, key)| decode_last_key(*key));
         Self {
@@ -161,7 +156,7 @@ impl JobRange {
 
     /// Reserves the keys that an earlier release may have begun, and treats them as begun. Does nothing if no such release ran the job.
     ///
-    /// Keys are resent in batches, and `last_key` is the last key of the next batch. The earlier release can have got as far as the
+    /// `last_key` is the last key of the next batch. The earlier release can have got as far as the
     /// end of the first batch that has keys beyond `started`.
     pub(super) fn extend_inherited_range(&mut self, last_key: i64) {
         if self.layout.is_lagging {
@@ -273,7 +268,6 @@ impl JobRange {
     /// Records the table as incomplete, because a canceled job cannot read the rows of its unfinished keys.
     pub(super) fn abandon_unfinished_keys(&mut self, list: &mut IncompleteList) {
         self.record_incomplete_table(IncompleteCause::Canceled, list);
-        // `waits` is the wait reason, which here says why the rows cannot be read.
         self.cancellation_failure = self.job.progress.waits.take();
     }
 
@@ -285,8 +279,9 @@ impl JobRange {
                 "cannot complete the keys of a canceled resend; they may end with old events"
             );
         }
-        // `stopped` tells the operator how many keys have failed. Recording a whole table as incomplete does not increase it. So if
-        // this job has recorded anything as incomplete, the count is raised to at least 1, or the job would appear to have succeeded.
+        // Recording a whole table as incomplete does not increase `stopped`, the count of failed
+        // keys. The count is therefore raised to at least 1, or the job would appear to have
+        // succeeded.
         if self.has_own_entries(list) {
             self.job.progress.stopped = self.job.progress.stopped.max(1);
         }

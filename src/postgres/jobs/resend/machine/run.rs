@@ -1,5 +1,4 @@
-//! Takes one resend job through its phases, and decides when its progress is stored. The resend state machine passes the
-//! result of each step to this module.
+//! Takes one resend job through its phases, and decides when its progress is stored.
 //!
 //! ```text
 //!  Describe ──▶ FindKeys ──▶ Watch ──▶ ListRows ──▶ Send
@@ -10,16 +9,6 @@
 //!
 //! A failed query aborts the batch, or returns directly to `Describe` if there is none. The job ends when `FindKeys` has no
 //! table left, or when it is canceled and has dealt with its unfinished keys.
-//!
-//! A key has *begun* once one of its events may have been sent, and is *unfinished* from then until the job's cursor passes it.
-//! Before it begins, it is *reserved* in the stored job, so that a restart knows which keys may have been partly sent.
-//!
-//! *Live* events are those that the relay delivers normally during the resend. While the core *watches* a key, it *notes*
-//! the IDs of its live events, so that the job can repeat them after the old ones.
-//!
-//! A *batch* is the keys that are resent together. [`JobRange`] holds the stored job and its position among the tables and keys.
-//! The parameter `incomplete_list` is the stored list of incomplete keys, with the edits that are not saved yet.
-//! The field `key` of a key or row is the key's hash, by which the job orders the keys.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -47,10 +36,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A job while this relay works on it.
 #[derive(Debug)]
 pub(super) struct JobRun {
-    /// The job itself, with its cursor and its reserved keys.
     range: JobRange,
     phase: JobPhase,
-    /// Limits how many events the job may read, and when.
     pacing: Pacing,
     max_batch_keys: usize,
     save_at: Instant,
@@ -131,9 +118,9 @@ impl JobRun {
     fn phase_step(&mut self, incomplete_list: &IncompleteList, now: Instant) -> ResendStep {
         let job = self.range.job();
         let oid = self.range.table_oid().unwrap_or_default();
-        // A resend must not overtake rows that still await their first delivery. A job with `--only`, which resends the selected
-        // events without the later ones of their keys, waits for them in `ListRows`. Any other job waits in `FindKeys`.
-        // A canceled job does not wait for this *backlog*, and the sabotage makes every job ignore it.
+        // A resend must not overtake rows that still await their first delivery. A job with
+        // `--only` waits for them in `ListRows`. Any other job waits in `FindKeys`. A canceled job
+        // does not wait for this *backlog*, and the sabotage makes every job ignore it.
         let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
         match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
@@ -195,7 +182,6 @@ impl JobRun {
         let JobPhase::Send(batch) = &mut self.phase else { return };
         batch.advance_cursor(&mut self.range, incomplete_list);
         if !batch.has_failures() && self.failed_queries == 0 {
-            // The wait reason is the failure that is shown to the operator while the job makes no progress.
             self.range.clear_wait_reason();
         }
         if batch.is_over() {
@@ -242,7 +228,8 @@ impl JobRun {
             self.range.finish_table(incomplete_list);
             return;
         };
-        // Older versions of pgoutbox send keys without reserving them. If one has run this job, these keys are treated as begun.
+        // An earlier release sends keys without reserving them. If one has run this job, these keys
+        // are treated as begun.
         self.range.extend_inherited_range(last.key);
 
         let batch_keys = self.leading_keys_for_batch(keys);
@@ -262,8 +249,9 @@ impl JobRun {
             if self.range.job().is_canceled && !self.range.has_begun(key.key) {
                 break;
             }
-            // `ordering_key` is the hash by which the core identifies a key. Two keys that differ in SQL can share it. They go into
-            // different batches, because a batch assigns the core's reports to its keys by that hash.
+            // Two keys with different numbers can share the core's hash, `ordering_key`. They go
+            // into different batches, because a batch assigns the core's reports to its keys by
+            // that hash.
             if let Some(ordering_key) = key.ordering_key
                 && !ordering_keys.insert(ordering_key)
             {
@@ -302,8 +290,7 @@ impl JobRun {
         }
     }
 
-    /// Turns the rows that were read, with `None` for a deleted one, into a page for the core. `last_ticket` is the counter that
-    /// numbers the events, so that the core can report each outcome under its number.
+    /// Turns the rows that were read, with `None` for a deleted one, into a page for the core.
     pub(super) fn on_read(
         &mut self,
         rows: Vec<Option<ReadRow>>,
@@ -367,7 +354,6 @@ impl JobRun {
 
         let state = if self.range.job().is_open() { found } else { JobState::Ended };
         if state == JobState::Ended {
-            // `not_sent` counts undeliverable events, and `left_out` the keys that were omitted because they have parked events.
             let ResendProgress { sent, not_sent, left_out, .. } = self.range.job().progress;
             info!(sent, not_sent, keys_left_out = left_out, "resend finished");
         }

@@ -1,5 +1,6 @@
-//! Counts the rows that `pgoutbox resend` would send, grouped by the values that decide their destination. Each such
-//! value is a *part* ([`KeyPart`]): a column, or a member of a JSON document in a column.
+//! Counts the rows that `pgoutbox resend` would send, in *destination groups*: the rows that agree
+//! in the values that decide their destination. Each such value is a *part* ([`KeyPart`]): a
+//! column, or a member of a JSON document in a column.
 //!
 //! One statement does the counting, and it locks the table no more than any `SELECT` does. The groups are
 //! streamed, so the command's memory does not grow with the table.
@@ -108,8 +109,6 @@ impl ResendTable {
     /// Builds the query without its `GROUP BY`. Each result row has the expression `group_size`, the total of matching rows,
     /// the total of matching keys, and then the values of `parts`.
     fn count_query(&self, parts: &[KeyPart], group_size: &str) -> String {
-        // These fields are SQL expressions. `key` is the hash of a row's ordering key, and `place` sorts the rows of one key.
-        // `condition` selects the rows that match the operator's filter, and `are_events` all rows that are events of this relay.
         let Self { key, place, condition, are_events, .. } = self;
         let table = self.table.name.sql();
 

@@ -1,8 +1,5 @@
-//! Builds a resend's next batch of keys from the *listing*: the IDs of their rows, as one query has returned them. Each
-//! key gets a *replay*, which tracks how far its rows have been resent.
-//!
-//! A key's *number* (the field `key`) is the hash by which a table's keys are sorted, and a row's *place* is its position among
-//! the rows of its key. The *cursor* is the key and place that the job has reached.
+//! Builds a resend's next batch of keys from the *listing*: the IDs of their rows, as one query has
+//! returned them.
 
 use std::collections::HashSet;
 
@@ -14,9 +11,8 @@ use super::super::range::JobRange;
 use super::KeyBatch;
 
 impl KeyBatch {
-    /// Builds the batch. `rows` are sorted by key and place. Unless `has_all_rows` is set, the listing was cut off at its
-    /// size limit. `parked` has the ordering keys with parked events, and `range` has the job and its position.
-    /// `incomplete_list` has the keys and tables that are recorded as incomplete.
+    /// Builds the batch. `rows` are sorted by key and place. Unless `has_all_rows` is set, the
+    /// listing was cut off at its size limit. `parked` has the ordering keys with parked events.
     pub fn new(
         mut keys: Vec<ResendKey>,
         mut rows: Vec<ResendRow>,
@@ -46,7 +42,6 @@ impl KeyBatch {
             let scope = ReplayScope {
                 has_earlier_rows: range.is_cursor_within(number),
                 has_later_rows: cut_off_key == Some(number),
-                // With `--only`, the job sends just the selected rows, and not the later events of their keys.
                 is_selection_only: range.job().only,
             };
 
@@ -57,8 +52,7 @@ impl KeyBatch {
                 !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));
             if let Some(ordering_key) = key.ordering_key {
                 batch.numbers_by_ordering_key.insert(ordering_key, number);
-                // The core *watches* the batch's keys: it records their new events, so that each replay can repeat them after the old
-                // ones. This replay will repeat none, so its key need not be watched.
+                // This replay will repeat no live events, so its key need not be watched.
                 if is_left_out || scope.is_selection_only {
                     batch.keys_to_unwatch.push(ordering_key);
                 }
@@ -67,8 +61,8 @@ impl KeyBatch {
             let replay = if is_left_out {
                 KeyReplay::left_out(key, scope)
             } else if may_be_rewound {
-                // `Completeness` tracks which events each destination lacks. If the cursor is within this key, it starts with
-                // those that went undelivered before the cursor.
+                // If the cursor is within this key, the replay starts with the events that went
+                // undelivered before the cursor.
                 let missing =
                     if scope.has_earlier_rows { range.missing_before_cursor() } else { &[] };
                 KeyReplay::new(key, key_rows, scope, Completeness::resumed(missing))

@@ -1,9 +1,7 @@
-//! Tests how the resend of one key retries a failed row, and how it repeats *live* events: those that the relay has
-//! delivered normally during the resend. A row's *place* is its position in the key. Here, the row at index 0 has place 1.
+//! Tests how a `KeyReplay` retries a failed row, and how it repeats live events. The row at index 0
+//! has place 1.
 //!
-//! A `KeyReplay` is the resend of one key. `on_read(RowState::InFlight)` tells it that its next row was read from the table and sent.
-//! The core *notes* the ID of each live event of the key. In a *catch-up*, the replay asks for those IDs, and `on_noted` appends them to
-//! its rows, so that the key's newest event still arrives last.
+//! `on_read(RowState::InFlight)` tells the replay that its next row was read and sent.
 
 use std::time::Duration;
 
@@ -15,7 +13,7 @@ use super::*;
 /// An acknowledgement from a destination that does not limit how many keys it takes in parallel.
 const ACKNOWLEDGED: ResendResult = ResendResult::Acknowledged { concurrency: None };
 
-/// Returns a replay of three rows, of which the first two are in flight. The fixture's `row(n)` is the row at place `n`.
+/// Returns a replay of three rows, of which the first two are in flight.
 fn replay() -> KeyReplay {
     let rows = vec![row(1), row(2), row(3)];
     // The two defaults say that these are all the rows of the key, and that no destination has received any of them yet.
@@ -27,13 +25,10 @@ fn replay() -> KeyReplay {
 
 /// Reports the result of the row at `index`. Returns a failure once it is time to schedule its retry.
 fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<FailedAttempt> {
-    // After any result but an acknowledgement, the core pauses the key: it withholds the key's later resent events.
     let pauses_key = !matches!(result, ResendResult::Acknowledged { .. });
     let outcome = ResendOutcome { result, destination: None, may_have_arrived: true, pauses_key };
-    // A row is *optional* if the key counts as complete even when that row is rejected. No row in these tests is.
     let is_optional = false;
     replay.on_outcome(index, outcome, is_optional);
-    // This settles the leading rows that are done. Once no row is in flight, it returns the failure of the first remaining row, if any.
     replay.settle(&mut ResendProgress::default())
 }
 
@@ -80,8 +75,8 @@ fn a_key_finishes_only_when_no_live_event_remains() {
     replay.on_noted([3, 4].map(|place| NotedEvent { id: row(place).id, xid: None }).to_vec());
     assert_eq!(replay.rows().len(), 4);
 
-    // All four rows are acknowledged, but more live events may have arrived. The *checkpoint* is the place after which a restart
-    // resumes. A restart would skip a key that has no row after that place, and so miss those live events. The checkpoint therefore
+    // All four rows are acknowledged, but more live events may have arrived. A restart would skip a
+    // key that has no row after its checkpoint, and so miss those events. The checkpoint therefore
     // stays at 2, before the last of the three original rows.
     replay.on_read(RowState::InFlight);
     for index in 0..4 {

@@ -1,15 +1,11 @@
-//! Updates the list of incomplete keys as a job's cursor moves. A key is *incomplete* if a destination may have received its old
-//! events again, but not its newest one after them. The job adds an *entry* for each such key, and removes those that it has
-//! *repaired* by delivering the missing events. An entry names the job that added it by `asked_at`, the time of the request.
+//! Updates the list of incomplete keys as a job's cursor moves. The job adds an *entry* for each
+//! such key, and removes those that it has *repaired* by delivering the missing events. An entry
+//! names the job that added it by `asked_at`, the time of the request.
 //!
 //! A job with `--only` neither adds nor removes entries, because it resends just the selected events, without the later ones.
 //!
-//! A *replay* is the resend of one key. Keys are resent in the order of their *number*, which is a hash, and the rows of
-//! a key in the order of their *place*. The job's *layout* stores the table, routes and key that its cursor refers to.
-//! `self.tables` has the current table first, and then those that the job has yet to resend. Whereas `self.layout` belongs to the
-//! stored cursor, the `layout` of one of these tables describes that table as it is now, including its OID and name.
-//!
-//! An entry's `MissingEvents` has the cause, and says which destination lacks which events. `MissingEvents::unknown` sets only the cause.
+//! `self.layout` belongs to the stored cursor, whereas the `layout` of one of `self.tables`
+//! describes that table as it is now.
 
 use super::super::cursor::JobCursor;
 use super::super::key::KeyReplay;
@@ -24,7 +20,6 @@ use crate::primitives::sabotage::{self, Fault};
 impl JobRange {
     /// Moves the cursor past a finished key, and records what became of it.
     pub fn pass_key(&mut self, replay: &KeyReplay, list: &mut IncompleteList) {
-        // Remove the key's entries whose missing events this replay has delivered.
         list.remove(|entry| replay.repairs(entry) && self.can_repair(entry));
 
         // The operator sees two counts: `stopped` for keys that kept failing or are incomplete, and `left_out` for keys that were
@@ -83,7 +78,6 @@ impl JobRange {
         // `TableChanged`, after which the job starts the table again.
         let is_own_failure = entry.asked_at == self.job.asked_at
             && entry.missing.cause != IncompleteCause::TableChanged;
-        // `has_all_rows` says that the job's filter selects every event of the table.
         entry.key.is_none()
             && !is_own_failure
             && self.can_repair(entry)
@@ -107,15 +101,16 @@ impl JobRange {
         }
     }
 
-    /// Whether this job has left anything incomplete. An entry's `slot` names the relay or shard that added it.
+    /// Whether this job has left anything incomplete.
     pub(super) fn has_own_entries(&self, list: &IncompleteList) -> bool {
         list.entries()
             .iter()
             .any(|entry| entry.asked_at == self.job.asked_at && entry.slot == self.slot)
     }
 
-    /// Returns whether this job can deliver the entry's missing events. It must be resending the same table, to the same
-    /// target (`--to`), and the events must not be missing at a destination that the routes no longer use.
+    /// Returns whether this job can deliver the entry's missing events. It must be resending the
+    /// same table with the same `--to`, and the events must not be missing at a destination that
+    /// the routes no longer use.
     fn can_repair(&self, entry: &IncompleteEntry) -> bool {
         let Some(table) = self.tables.front() else { return false };
         // A renamed table keeps its OID, which is valid only within one database. A restored or recreated table keeps only its name.

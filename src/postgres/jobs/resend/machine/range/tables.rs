@@ -1,15 +1,8 @@
 //! Moves a resend job from table to table, and finds its position again after a table or its routes have changed.
 //!
-//! A cursor is valid only while its table's *signature* stays the same: the SQL expressions that hash a row's ordering key and
-//! sort the rows of a key. Otherwise the job starts that table again. If keys were only partly sent by then, it records the table
-//! as *incomplete*, which tells the operator that consumers may have outdated state.
-//!
-//! The job's *layout* stores the table and routes that the cursor refers to. `progress.started` has the table name and
-//! hash of the last key that may have been sent. The layout is *lagging* if an older version of pgoutbox wrote `started`, in which
-//! case further keys may have been sent.
-//!
-//! A [`JobRange`] holds the job and its position. Its `tables` are those that remain, starting with the current one. Its `last_begun_key`
-//! is the hash of that table's last key of which an event may have been sent. `encode_last_key` converts this to the stored number.
+//! A cursor is valid only while its table's *sort signature* stays the same: the SQL expressions
+//! for a row's key number and place. Otherwise the job starts that table again. If keys were only
+//! partly sent by then, it records the table as incomplete.
 
 use super::super::cursor::{JobCursor, encode_last_key};
 use super::super::interface::SelectedTable;
@@ -137,8 +130,7 @@ impl JobRange {
     /// Moves the cursor to the start of the first remaining table, if there is one.
     fn start_table(&mut self) {
         let previous = self.layout.table.take();
-        // Forget what the layout knows about the previous table: its routes, its rejected rows, the last key that began under former
-        // routes (`rerouted`), the unfinished key at the cursor (`key`), and that key's unacknowledged events (`missing`).
+        // Forget what the layout knows about the previous table.
         self.layout.routes.clear();
         self.layout.rejected.clear();
         self.layout.rerouted = None;

@@ -1,11 +1,9 @@
 //! Tests how a resend job's position survives restarts and changes to its table or routes.
 //!
-//! A key is *reserved* in the stored job before it is sent. After a restart it counts as *begun*, which means that it may
-//! be partly sent, until the job's cursor *passes* it. `KEY` is the hash of the example key, by which keys are sorted.
+//! `KEY` is the number of the example key.
 //!
-//! A `JobRange` is a job with its position. `on_tables` gives it the tables as they are now, and `checkpoint` moves its cursor to a row
-//! within a key. An `IncompleteList` collects the keys and tables that the job records as incomplete.
-//! A job is `Submitted` if it arrives during a session, and `Inherited` if a session finds it already open.
+//! `on_tables` gives a `JobRange` the tables as they are now, and `checkpoint` moves its cursor to
+//! a row within a key.
 
 use super::super::completeness::Completeness;
 use super::super::fixture::{KEY, key, row};
