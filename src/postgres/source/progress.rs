@@ -12,11 +12,23 @@
 //! snapshot, reads the catalog, verifies that the publication covers the tables, and stores the progress. Once the stream
 //! is settled past a snapshot, that snapshot can be stored as a *checkpoint*, which makes its rows processed.
 //!
-//! A *drain* is a session that streams only up to a fixed position, after which the relay switches to polling.
+//! The submodules share these terms:
+//!
+//! - The *gate* is the point at which the reader holds a row back until the [`Permit`] admits it,
+//!   so that it cannot overtake rows that the slot has missed.
+//! - A *held* table's rows wait at the gate for a backfill. A *watched* table is pinned but keeps
+//!   streaming, because it cannot be backfilled automatically.
+//! - A backfill's *target* says which rows it must send. A [`Survey`] measures it.
+//! - The *overlap* consists of the events that a backfill has settled, and that the slot may stream
+//!   again. Sending such a row again *rewinds* its key to an old event.
+//! - An *idle position* is that of a keepalive that arrived between transactions.
+//! - The *barrier* is the WAL position of the last write that changed the stored tables or pins.
+//! - A *drain* is a session that streams only up to a fixed position, after which the relay
+//!   switches to polling.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
-//! | `overlap` | Recognizes the streamed events that a backfill has already settled, so that they are not sent twice |
+//! | `overlap` | Keeps the events of the overlap from being sent twice |
 //! | `permit`, `stream` | The messages between the reader and the tracker, and how the reader applies a permit |
 //! | `survey`, `backfill` | Measure the unprocessed rows of pinned tables, and end the session so that their backfill can run |
 //! | `successors` | Delays the backfill of a table until the events of the one that it has replaced are settled |
@@ -104,8 +116,8 @@ pub struct Tracker {
     catalog_snapshot: PgSnapshot,
     /// `state` does not reflect the catalog yet.
     has_new_catalog: bool,
-    /// The catalog's *signature* when the publication was last found to cover all tables. A signature changes whenever the tables or the
-    /// publication do, so the coverage is verified again only if it differs.
+    /// The catalog's signature when the publication was last found to cover all tables. The
+    /// coverage is verified again only if the signature differs.
     covered_signature: Option<String>,
     /// The end of the WAL after the last write of the stored state.
     written_to: Lsn,
@@ -135,7 +147,6 @@ impl Tracker {
             owned.unwrap_or_else(OwnedState::empty);
         if permit.has_state {
             permit.stored = state.checkpoint.position;
-            // These are the events that a backfill has settled, and that the reader suppresses if the slot repeats them.
             permit.overlap = Some(Arc::new(overlap));
         }
         Self {
@@ -167,8 +178,8 @@ impl Tracker {
             !matches!(input, Input::Report(_) | Input::Confirmed(_) | Input::CheckRequested(_));
         match input {
             Input::Report(mut report) => {
-                // These are hashes of the streamed rows of pinned tables. If the stream brings all unprocessed rows of such a table, the
-                // table needs no backfill.
+                // If the stream brings all unprocessed rows of a watched table, it needs no
+                // backfill.
                 self.pinned.record_streamed(std::mem::take(&mut report.watched_digests));
                 self.report = report;
             }
@@ -213,7 +224,6 @@ impl Tracker {
 
     fn on_tick(&mut self, now: Instant, effects: &mut Effects) {
         match self.closing {
-            // The idle position is that of the latest keepalive that arrived between transactions.
             Some(Closing::AwaitingStream { end }) if self.report.idle_position >= end => {
                 self.closing = Some(Closing::Verifying { end, stored: self.permit.stored });
                 self.begin_check(now, effects);
@@ -255,8 +265,8 @@ impl Tracker {
 
         let is_lasting =
             failure.class() != FailureClass::Transient || now >= since + TRANSIENT_FAILURE_GRACE;
-        // `state_error` is reported to operators. `is_unwritable` lets the reader confirm positions without waiting for a write of the
-        // state, so that the slot keeps releasing WAL.
+        // An unwritable state lets the reader confirm positions without waiting for a write, so
+        // that the slot keeps releasing WAL.
         self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
         self.permit.is_unwritable = self.consecutive_failures > 1;
         self.permit.failure = Some(failure);

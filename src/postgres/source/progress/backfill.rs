@@ -3,8 +3,8 @@
 //! The tracker carries out each table's [`TablePlan`]:
 //!
 //! - The reader stops at the next row of a held table. A background [`Survey`](super::Survey) measures the target of its backfill.
-//! - The survey of a [watched](TablePlan::Watch) table takes an *inventory*: the *digests* (hashes) of its unprocessed rows. If the
-//!   stream brings them all, the table *rejoins*: it is unpinned.
+//! - The survey of a [watched](TablePlan::Watch) table takes an *inventory*: the digests of its
+//!   unprocessed rows. If the stream brings them all, the table *rejoins*: it is unpinned.
 //!
 //! A backfill takes these steps:
 //!
@@ -14,7 +14,7 @@
 //! 4. [`PinnedTables::next_session`] ends the streaming session.
 //! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from [`backfill_start`] on, and then
 //!    [`State::complete_backfill`] removes the pin.
-//! 6. [`next_session`] chooses to stream again. The reader suppresses the *overlap*, the events that the backfill has sent.
+//! 6. [`next_session`] chooses to stream again. The reader suppresses the overlap.
 //! 7. If the reader could not suppress a row from before the gap, that row's key may now end on an old event. [`State::end_overlap`] then
 //!    pins the table again, so that the backfill is repeated.
 
@@ -91,7 +91,6 @@ impl PinnedTables {
         let mut obstacle = None;
         let mut awaits_grant = false;
 
-        // A table's `member_oids` are its own OID and those of its partitions.
         for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
             match state.plan_for(source, catalog, table) {
                 TablePlan::Survey => {
@@ -126,8 +125,8 @@ impl PinnedTables {
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.member_oids));
 
-        // During the overlap, the reader must notice when it sends a row that a backfill has already passed (step 7 above). For that, it
-        // gets a `GapWatch`, a summary of the table's latest backfill, in `closed_gaps`.
+        // During the overlap, the reader must notice when it sends a row that a backfill has
+        // already passed (step 7 above).
         permit.closed_gaps.clear();
         if permit.overlap.is_some() {
             for table in catalog.tables.values().chain(catalog.unconfigured.values()) {
@@ -316,8 +315,9 @@ impl PinChange {
     }
 }
 
-/// Returns what the session that starts with `state` does. Before a relay switches to polling, it *drains* its slot by
-/// streaming the backlog. If the slot is lost, this pins all tables in `state` instead, so that they are backfilled.
+/// Returns what the session that starts with `state` does. If the relay is switching to polling and
+/// the slot that it would drain is lost, this pins all tables in `state`, so that they are
+/// backfilled.
 pub fn next_session(
     source: &PostgresConfig,
     state: &mut State,
@@ -332,11 +332,12 @@ pub fn next_session(
     state.action(source, catalog)
 }
 
-/// Returns the position from which a backfill numbers its events. A position is a commit LSN and an ordinal.
+/// Returns the place, a commit LSN and an ordinal, from which a backfill numbers its events.
 ///
-/// Parked events are ordered by position, and backfilled events must precede those that the slot streams next. The LSN is therefore one
-/// byte before `slot_position`. `last_parked` is the last stored event before the slot's position. If an earlier backfill has parked it
-/// at this same LSN, the ordinals continue after it.
+/// Parked events are ordered by place, and backfilled events must precede those that the slot
+/// streams next. The LSN is therefore one byte before `slot_position`. `last_parked` is the last
+/// stored event before the slot's position. If an earlier backfill has parked it at this same LSN,
+/// the ordinals continue after it.
 pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Position {
     let backfill_lsn = if sabotage::active(Fault::NumberBackfillLast) {
         // The sabotage uses an LSN far beyond any real one, so that backfilled events sort after the newer, streamed ones.

@@ -1,16 +1,4 @@
 //! Describes one write of the stored state, which the tracker builds and its driver applies.
-//!
-//! After a backfill, the slot may stream some of the same rows again. That part of the stream is the *overlap*. If the reader sends such a
-//! row a second time, it *rewinds* the row's key to an old event. Unless the slot also brings the key's later rows, the backfill must then
-//! be repeated. A table's `closed_gap` is the stored record of its latest backfill, and tracks that need as a [`GapStage`]. In ascending
-//! order, the stages are:
-//!
-//! - `Passed`: the overlap is over.
-//! - `Overlapping`: the slot has repeated none of the backfill's rows yet.
-//! - `Rewound`: the slot has repeated a row, and will also send the later rows of its key.
-//! - `MustRepeat`: the slot has repeated a row, and may lack the later rows of its key.
-//!
-//! A *survey* measures the rows that a pinned table's backfill must read.
 
 use std::sync::Arc;
 
@@ -35,7 +23,8 @@ pub struct StateChange {
     pub(super) pins: Vec<(u32, PinChange)>,
     /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not pinned.
     pub(super) settled_snapshot: Option<WalSnapshot>,
-    /// Is set while the reader waits to send a row that rewinds its key. It holds the table's OID, and the stage that must be stored first.
+    /// The table's OID and the stage to store, while the reader waits to send a row that rewinds
+    /// its key.
     pub(super) pending_rewind: Option<(u32, GapStage)>,
     /// Whether the stream is settled past the overlap.
     pub(super) ends_overlap: bool,
@@ -72,8 +61,7 @@ impl StateChange {
             if snapshot_time.is_some() {
                 state.checkpoint.at.clone_from(snapshot_time);
             }
-            // Before a switch to polling, a session *drains* the slot: it streams up to one fixed snapshot. That snapshot is now settled,
-            // so the relay no longer needs the slot.
+            // A drain's fixed snapshot is now settled, so the relay no longer needs the slot.
             if self.config.drain.is_some() {
                 state.detach_slot();
             }

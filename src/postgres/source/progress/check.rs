@@ -1,23 +1,6 @@
-//! Runs one *check* of the tracker: a fixed sequence of [`Stage`]s, each with at most one query.
+//! Runs one check of the [`Tracker`]: a fixed sequence of [`Stage`]s, each with at most one query.
 //!
 //! A check finds out whether the slot may have missed rows, stores the progress, and updates the reader's permit.
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | Idle position | A keepalive position between transactions. It is confirmed only after a check has verified the coverage |
-//! | Coverage gap | The publication omits rows or columns that the relay needs |
-//! | Gate | The point at which the reader holds a row back until the permit admits its table |
-//! | Registry | The part of the stored state that lists the tables and their pins |
-//! | Barrier | The end of the last registry write in the WAL. An earlier position must be stored before it is confirmed |
-//! | Overlap | The part of the stream that may repeat the rows of a backfill |
-//! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
-//! | Survey | The background queries that measure a pinned table's backfill |
-//! | Signature | A summary of the catalog, which changes when its tables or the publication do |
-//! | Format 0 | The storage format of early releases, which `init` migrates |
-//!
-//! In the [`Tracker`], `report` is the reader's latest report. `checkpoints` chooses which snapshot to store as the progress, and keeps it
-//! *pending* until all events that it sees are settled. In the permit, `stored` is the last stored position, and `covered_until` is the
-//! idle position up to which the coverage has been verified.
 
 use std::sync::Arc;
 
@@ -111,7 +94,6 @@ impl Tracker {
             stages.swap(0, 1);
         }
         stages.reverse();
-        // `is_unwritable` means that the stored state currently cannot be written.
         if self.permit.has_state && self.permit.is_unwritable && self.config.drain.is_none() {
             stages.push(Stage::EarlyCoverage);
         }
@@ -149,8 +131,6 @@ impl Tracker {
         self.permit.state_error = None;
         self.schedule.on_check_completed(now);
 
-        // `closing` is the phase of a clean stop, if one has begun. Such a stop stores the progress, reads the `end` of the WAL, waits for
-        // the reader to get there, and then runs one more check in the phase `Verifying`.
         match self.closing {
             // If that check has stored no later position, the stop is complete. Otherwise the WAL has grown, so its end is read again.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
@@ -166,7 +146,6 @@ impl Tracker {
         match stage {
             Stage::EarlyCoverage => Some(Query::Coverage),
             Stage::Statistics => self.checkpoints.wants_statistics(now).then(|| {
-                // The members are the OIDs of a table and its partitions.
                 let members = self.catalog.tables.values().flat_map(|table| &table.member_oids);
                 Query::Statistics(members.copied().collect())
             }),
@@ -185,11 +164,10 @@ impl Tracker {
             }
             Stage::Gate => {
                 check.has_read_catalog = true;
-                // With `large_transactions: stream`, the reader discards large transactions that have no events. That is safe only
-                // within a *stable period*, in which the tables and the publication have not changed.
+                // The reader may discard large transactions without events only while the tables
+                // and the publication stay unchanged.
                 self.end_stable_period_if_changed(check.began);
                 self.catalog_snapshot = check.snapshot.progress.snapshot.clone();
-                // Tell the reader as of which snapshot and time the catalog is known to be current.
                 self.permit.catalog_check = Some((self.catalog_snapshot.clone(), check.began));
                 self.permit.catalog = Some(Arc::clone(&self.catalog));
                 self.plan_backfills(check)
@@ -306,7 +284,7 @@ impl Tracker {
     /// Returns the change to store, if any. Writes of relay state never cause another write, so an idle server stays idle.
     fn prepare_write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
         let Check { snapshot, settled, .. } = check;
-        // `written_to` is the end of the WAL after the last write. Zero means that the tracker has not written yet.
+        // Zero means that the tracker has not written yet.
         if self.written_to == Lsn::ZERO {
             self.written_to = snapshot.wal_end;
         }
@@ -337,8 +315,6 @@ impl Tracker {
                 stored,
                 &self.own_transactions,
             ),
-            // Sending a row of the overlap again *rewinds* its key: an old event follows newer ones. The reader holds such a row at the
-            // gate until this write has recorded the rewind.
             pending_rewind: self.report.pending_rewind,
             ends_overlap: settled
                 .is_some_and(|position| position >= self.state.checkpoint.overlap_until)
@@ -357,7 +333,8 @@ impl Tracker {
         (must_store || changed != self.state).then_some(change)
     }
 
-    /// Lowers the barrier to `position`, which is known to follow the last registry write.
+    /// Lowers the barrier to `position`, which is known to follow the last write of the tables or
+    /// pins.
     ///
     /// A drain never lowers the barrier, so it stores every position before confirming it. Other sessions confirm a parked event once
     /// the stream has passed the write that parked it. A drain cannot rely on that, because it stops reading at a fixed position.
@@ -383,8 +360,9 @@ impl Tracker {
         let Self { config, state, catalog, pinned, .. } = self;
         pinned.report_gaps(config, state, catalog, settled);
         let (reason, ready_at) = pinned.next_session(config, state, catalog, self.written_to)?;
-        // `ready_at` is where the WAL ended when the new session became necessary. Stream up to there first, because the slot may have
-        // rows that were since deleted, which a backfill would not find. A reader that is blocked at the gate cannot get that far.
+        // Stream up to `ready_at` first, because the slot may have rows that were since deleted,
+        // which a backfill would not find. A reader that is blocked at the gate cannot get that
+        // far.
         (ready_at <= settled || self.report.is_blocked_and_settled(now, self.confirmed))
             .then_some(reason)
     }

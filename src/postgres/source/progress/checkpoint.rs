@@ -1,10 +1,9 @@
 //! Decides which snapshots the tracker stores as the progress of a streaming session.
 //!
-//! Each *check*, the tracker's periodic sequence of queries, takes a snapshot. If storing it would make more rows count as
-//! processed, it becomes *pending*. It may be stored once the stream is settled up to the end of the WAL at that time.
+//! A check's snapshot becomes *pending* if storing it would make more rows count as processed. It
+//! may be stored once the stream is settled up to the end of the WAL at that time.
 //!
-//! A stored snapshot covers the rows whose transaction ID column (`xid`) it sees. A row without such a value is covered
-//! only if its `xmin` precedes the *progress horizon*, the oldest transaction that was running at the snapshot.
+//! [`Progress`] defines which rows a stored snapshot and its horizon cover.
 
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ pub struct WalSnapshot {
 /// The pending snapshot, and the counters that show whether a newer snapshot is worth storing.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
-    /// Whether the session drains the slot before a switch to polling. It then stores only the snapshot that it started with.
+    /// Whether the session is a drain, which stores only the snapshot that it started with.
     is_drain: bool,
     /// The snapshot that waits for the stream, or for its write.
     pending: Option<WalSnapshot>,
@@ -63,7 +62,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `drain` is the snapshot up to which the slot must be read before a switch to polling, if this session does that.
+    /// `drain` is the snapshot at which the session ends, if it is a drain.
     pub(super) fn new(drain: Option<WalSnapshot>) -> Self {
         Self { is_drain: drain.is_some(), pending: drain, ..Self::default() }
     }
@@ -98,10 +97,10 @@ impl Checkpoints {
 
     /// Returns the latest snapshot whose rows are settled, if there is one to store.
     ///
-    /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still waits: under load, the stream
-    /// would never reach a snapshot that is always replaced. `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop.
-    /// `stored` is the progress that is stored now. `own_transactions` are the relay's own commits, which add no events.
-    /// Besides its snapshot, `check` has the position up to which events are `settled`, and the reader's count of `transactions`.
+    /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still
+    /// waits: under load, the stream would never reach a snapshot that is always replaced.
+    /// `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop. `stored` is the progress that is
+    /// stored now.
     pub(super) fn snapshot_to_store(
         &mut self,
         now: Instant,

@@ -1,8 +1,7 @@
 //! Defines the inputs, effects and queries that the tracker exchanges with its driver: the WAL guard or the simulation.
 //!
-//! The tracker works in *checks*, which are fixed sequences of queries. It issues one [`Query`] at a time, and the driver
-//! answers with the corresponding [`Response`]. A [`Catalog`] describes the relay's outbox tables, and a [`WalSnapshot`] pairs a
-//! transaction snapshot with the end of the WAL, read after that snapshot.
+//! The tracker issues one [`Query`] at a time, and the driver answers with the corresponding
+//! [`Response`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ pub struct TrackerConfig {
     pub role: String,
     /// The time between checks while nothing requires one.
     pub interval: Duration,
-    /// If this is set, the session streams only up to this snapshot, and the relay then switches to polling.
+    /// The snapshot at which the session ends, if it is a drain.
     pub drain: Option<WalSnapshot>,
 }
 
@@ -40,7 +39,6 @@ pub struct OwnedState {
     pub own_transactions: OwnTransactions,
     /// The catalog that `state` reflects.
     pub catalog: Catalog,
-    /// Events that a backfill has settled, and that the slot may stream again.
     pub overlap: BackfillOverlap,
 }
 
@@ -82,8 +80,8 @@ pub struct Effects {
 
 #[derive(Debug)]
 pub enum Query {
-    /// Count the rows inserted into or updated in the relations with these OIDs. The count reveals writes that produce no event, whose
-    /// rows may count as unprocessed until the tracker stores newer progress.
+    /// Count the rows inserted into or updated in the relations with these OIDs. The count reveals
+    /// writes that produce no event.
     Statistics(Vec<u32>),
     /// Take a snapshot and read the end of the WAL. Fail if another session has taken over, or the server has restarted.
     Snapshot,
@@ -91,9 +89,6 @@ pub enum Query {
     /// already has on record (`known`), which may have been renamed since.
     Catalog { current: Arc<Catalog>, known: Vec<u32> },
     /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
-    ///
-    /// A table's goal is either to determine the range of rows that its backfill must send, or, if it cannot be backfilled, to list its
-    /// unprocessed rows. That list lets the tracker tell whether the stream delivers them all anyway.
     Survey { state: State, tables: Vec<(Arc<Table>, SurveyGoal)> },
     /// Read the slot's positions and the server's next transaction ID.
     Slot,
@@ -103,7 +98,8 @@ pub enum Query {
     Write(StateChange),
     /// Read the current end of the WAL.
     WalEnd,
-    /// Find out whether `pgoutbox init` has migrated the stored state from its oldest format, which has no columns for progress.
+    /// Find out whether `pgoutbox init` has migrated the stored state from format 0, which has no
+    /// columns for progress.
     Format,
 }
 

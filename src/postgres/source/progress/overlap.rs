@@ -1,7 +1,8 @@
-//! Recognizes the *overlap*: the streamed events that a backfill has already settled.
+//! Recognizes the streamed events of the overlap.
 //!
-//! The slot retains its WAL during a backfill, so it may stream the same rows afterwards. The reader matches them by their
-//! *digest*, a hash of the event. An event is suppressed only if the backfill settled that very event.
+//! The slot retains its WAL during a backfill, so it may stream the same rows afterwards. The
+//! reader matches them by their digest. An event is suppressed only if the backfill settled that
+//! very event.
 
 use std::collections::HashSet;
 
@@ -80,8 +81,7 @@ impl BackfillOverlap {
             }
             return Some(Change::Event(event));
         }
-        // `remove_event` uses up one occurrence of the event's digest, and returns whether there was one. The sabotage drops every event in
-        // the overlap, even if the backfill has never sent it.
+        // The sabotage drops every event in the overlap, even if the backfill has never sent it.
         if self.discarded.remove_event(&event) || sabotage::active(Fault::DiscardOverlap) {
             return None;
         }
@@ -94,24 +94,20 @@ impl BackfillOverlap {
     }
 }
 
-/// Lets the reader notice when it is about to send a row that is no newer than its table's latest backfill. Sending that row *rewinds*
-/// its key: consumers receive an old event after the newer ones from the backfill. Before the row is sent, the stored state must record
-/// the rewind as one of these stages:
-///
-/// - `Rewound`: the slot will also bring the later rows of the key.
-/// - `MustRepeat`: after the row was written, the table was missing from the publication for a time. The slot may therefore lack the
-///   later rows of the key, so the backfill is repeated.
+/// Lets the reader notice when it is about to rewind a key, by sending a row that is no newer than
+/// its table's latest backfill. The stored state must first record the rewind as a [`GapStage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GapWatch {
     pub(super) oid: u32,
-    /// Whether this backfill began before the overlap of an earlier backfill had ended. The earlier overlap may have rewound a key, whose
-    /// later events must then all be sent again. The reader therefore cannot assume that a row with a known digest will be suppressed.
+    /// Whether this backfill is *nested*: it began before the overlap of an earlier backfill had
+    /// ended. The earlier overlap may have rewound a key, whose later events must then all be sent
+    /// again. The reader therefore cannot assume that a row with a known digest will be suppressed.
     pub(super) is_nested: bool,
     /// The ID of the transaction that published the table again, if a change of the publication caused the gap.
     closed_by: Option<u64>,
     /// The snapshot up to which the table was backfilled.
     backfilled: PgSnapshot,
-    /// The stage in the stored state. `MustRepeat` is the greatest, `Rewound` the next, and the lower ones have no rewind pending.
+    /// The stage in the stored state.
     stage: GapStage,
 }
 

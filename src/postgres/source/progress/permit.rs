@@ -1,12 +1,5 @@
 //! Defines the two messages between the WAL reader and the tracker. The reader writes the [`StreamReport`], the tracker
 //! writes the [`Permit`], and each new message replaces the previous one.
-//!
-//! | Term | Meaning |
-//! |---|---|
-//! | Check | One run of the tracker's queries, which read the catalog, verify the publication and store the progress |
-//! | Gate | The point at which the reader holds a row back until the permit admits it |
-//! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
-//! | Tagged position | A position that is not stored, and is confirmed a byte or two short. WAL records are aligned, so the next session can tell that no other client has moved the slot |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +18,7 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// A blocked reader counts as stalled after this time.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
-/// The most hashes that [`StreamReport::watched_digests`] keeps.
+/// The most digests that [`StreamReport::watched_digests`] keeps.
 pub(super) const MAX_WATCHED_DIGESTS: usize = 100_000;
 
 /// The reader's progress through the stream.
@@ -33,7 +26,7 @@ pub(super) const MAX_WATCHED_DIGESTS: usize = 100_000;
 pub struct StreamReport {
     /// The latest position received from the server.
     pub received: Lsn,
-    /// The latest keepalive position received while no transaction was open.
+    /// The latest idle position.
     pub idle_position: Lsn,
     /// The end of the latest transaction with events.
     pub last_event_end: Lsn,
@@ -43,11 +36,10 @@ pub struct StreamReport {
     pub blocked_since: Option<Instant>,
     /// The OID of the relation whose row waits at the gate, if that relation is among [`Permit::held`].
     pub held_relation: Option<u32>,
-    /// The hashes of the streamed rows of [`Permit::watched`] that the tracker has not taken yet. The tracker unpins such a table without
-    /// a backfill if the hashes show that the slot has streamed all its unprocessed rows.
+    /// The digests of the streamed rows of [`Permit::watched`] that the tracker has not taken yet.
     pub watched_digests: Vec<u64>,
-    /// This is set while a row waits at the gate because sending it after its table's backfill would *rewind* its key to an
-    /// old event. It has the table's OID and the stage to store first, which says whether the backfill must be repeated.
+    /// The table's OID and the stage to store, while a row waits at the gate because it would
+    /// rewind its key.
     pub pending_rewind: Option<(u32, GapStage)>,
     pub protocol: Protocol,
     /// How often the reader has reconnected to change the protocol.
@@ -63,7 +55,7 @@ pub enum Protocol {
     V2,
 }
 
-/// A period in which every check has found the same tables and publication.
+/// A *stable period*, in which every check has found the same tables and publication.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StableCatalog {
     /// The transactions from this ID on began within the period.
@@ -110,7 +102,7 @@ pub struct Permit {
     pub(super) held: BTreeSet<u32>,
     /// The held relations whose backfill waits for the events of a table that they have replaced.
     pub(super) waiting_successors: BTreeSet<u32>,
-    /// The OIDs of the relations that are pinned but keep streaming, because they cannot be backfilled automatically.
+    /// The OIDs of the watched relations.
     pub(super) watched: BTreeSet<u32>,
     /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows again.
     pub(super) closed_gaps: BTreeMap<u32, GapWatch>,
@@ -120,7 +112,6 @@ pub struct Permit {
     pub failure: Option<Failure>,
     /// A copy of `failure`, once it has recurred and proved to be lasting.
     pub state_error: Option<Failure>,
-    /// The events that a backfill has settled, which are suppressed if the slot streams them again.
     pub(super) overlap: Option<Arc<BackfillOverlap>>,
     pub reopen: Option<ReopenReason>,
     /// This is set if another session has taken over or the server has restarted, so that this session must end.

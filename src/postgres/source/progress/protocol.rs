@@ -1,13 +1,12 @@
 //! Implements the tracker's rules for `large_transactions: stream`.
 //!
-//! With that setting, the reader uses pgoutput protocol 2 to discard large transactions without events. If it is unsure
-//! about one, it *falls back*: it reconnects with protocol 1. In its periodic *checks*, the tracker determines:
+//! With that setting, the reader uses pgoutput protocol 2 to discard large transactions without
+//! events. If it is unsure about one, it *falls back*: it reconnects with protocol 1. The tracker
+//! determines:
 //!
-//! - The *stable period*, in which the catalog has not changed. Only transactions within it may be discarded.
+//! - The [stable period](StableCatalog). Only transactions within it may be discarded.
 //! - Whether another client moved the slot during a reconnect.
 //! - When the reader may return to protocol 2.
-//!
-//! The tracker's `report` is the latest one from the reader, and its `permit` carries these decisions back to the reader.
 
 use std::time::Duration;
 
@@ -69,16 +68,15 @@ impl Tracker {
     /// a change.
     pub(super) fn end_stable_period_if_changed(&mut self, began: Instant) {
         let Self { permit, catalog, config, .. } = self;
-        // The permit still has the catalog and the start time of the previous check. A catalog's `signature` changes whenever its tables
-        // or the publication do.
+        // The permit still has the catalog and the start time of the previous check.
         let has_changed =
             permit.catalog.as_ref().is_none_or(|previous| previous.signature != catalog.signature);
         let is_late = permit
             .catalog_check
             .as_ref()
             .is_some_and(|(_, at)| began > *at + config.interval + MAX_CHECK_DELAY);
-        // `can_hide_changes` is set if there are partitions or table patterns. A table with events can then be created and dropped
-        // between two checks without leaving a trace.
+        // With partitions or table patterns, a table with events can be created and dropped between
+        // two checks without leaving a trace.
         permit.stable_catalog.take_if(|period| has_changed || (is_late && period.can_hide_changes));
     }
 
@@ -109,14 +107,12 @@ impl Tracker {
         if self.permit.verified_reconnects != reconnects {
             // The relay cannot have confirmed more than it has received or stored. If the slot is further, another client has moved it.
             let furthest_read = self.report.received.max(self.permit.stored);
-            // The relay may tag a position by confirming it a byte or two short. `untagged` returns the real position.
             let is_unchanged =
                 sample.confirmed.is_some_and(|position| slot::untagged(position) <= furthest_read);
             // The sabotage accepts the slot at any position.
             if is_unchanged || sabotage::active(Fault::TrustReconnect) {
                 self.permit.verified_reconnects = reconnects;
             } else {
-                // Setting `fenced` ends the session.
                 self.permit.fenced = Some(Failure::transient("the slot moved during a reconnect"));
             }
         }

@@ -1,4 +1,4 @@
-//! Decides when the tracker runs its next *check*, the queries that verify the catalog and store the progress.
+//! Decides when the tracker runs its next check.
 //!
 //! Checks run periodically, and sooner on request. *Routine* requests can wait, so one check serves several of them. An *immediate*
 //! request is served almost without delay, for example because the WAL reader cannot continue without a new permit.

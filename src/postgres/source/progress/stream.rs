@@ -2,20 +2,9 @@
 //!
 //! It ensures that no row overtakes one that the slot has missed, and that the slot is told only what the permit allows.
 //!
-//! | Term | Meaning |
-//! |---|---|
-//! | Check | One run of the tracker's queries, which read the catalog, verify the publication and update the permit |
-//! | Gate | The point at which a row waits for a permit, so that it cannot overtake rows that the slot has missed |
-//! | Held, watched | A held table's rows wait for a backfill. A watched table is pinned, but keeps streaming |
-//! | Idle position | The position of a keepalive that arrived between transactions |
-//! | Overlap | The events that a backfill has settled, and that the slot may stream again |
-//! | Rewind | Sending a streamed row after a backfill has sent newer rows of its key, which leaves the key on an old event |
-//! | Stage | The stored record of a rewind: either the slot will also stream the key's newer rows, or the backfill must be repeated |
-//! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
-//! | Digest | A hash of an event, by which a streamed row is matched with one that was read from the table |
-//! | Block | A part of a large transaction, which pgoutput protocol 2 sends before the commit. The submodule `streamed` handles blocks |
-//!
-//! A row that causes a rewind waits at the gate until its stage is stored, so that the rewind is still known after a crash.
+//! A row that causes a rewind waits at the gate until its [`GapStage`] is stored, so that the
+//! rewind is still known after a crash. The submodule `streamed` handles the large transactions of
+//! pgoutput protocol 2.
 
 mod streamed;
 
@@ -41,7 +30,6 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct StreamState {
     permit: Arc<Permit>,
-    /// What the reader tells the tracker: its positions, and whether it is blocked.
     report: StreamReport,
     /// The most urgent check that was requested since the last report.
     request: Option<Urgency>,
@@ -140,8 +128,9 @@ impl StreamState {
 
     /// Whether the relation's next row must pass [`StreamState::admit`].
     pub fn is_gated(&self, relation: u32, event: &OutboxEvent, transaction: &Transaction) -> bool {
-        // `unchecked` does not cover all held tables: one whose backfill must be repeated becomes held without a new Relation message.
-        // `pending_rewind` is a rewind that the reader has asked the tracker to store, and `admit` must run again to clear that request.
+        // `unchecked` does not cover all held tables: one whose backfill must be repeated becomes
+        // held without a new Relation message. `admit` must also run again to clear a
+        // `pending_rewind`.
         self.unchecked.contains(&relation)
             || self.permit.held.contains(&relation)
             || self.report.pending_rewind.is_some()
@@ -155,16 +144,15 @@ impl StreamState {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> Option<(u32, GapStage)> {
-        // `closed_gaps` has each relation's latest backfill, for as long as the slot may stream its rows again.
         let backfill = self.permit.closed_gaps.get(&relation)?;
         // The stream has 32-bit transaction IDs, which the snapshot of the last check extends to 64 bits.
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
-        // `next_stage` is `None` if the transaction is newer than the backfill, or if the stored stage already accounts for this rewind.
         let stage = backfill.next_stage(snapshot.widen_xid(transaction.xid))?;
-        // A rewind needs a row that may be sent: its table is not held, and it precedes the end of the overlap, but the core will not drop
-        // it as a duplicate. The core normally drops the events that the overlap contains. Once a key has been rewound, however, it sends
-        // all of that key's events, so that the newest comes last. Such keys may already exist if the backfill is *nested*, which means
-        // that it began during the overlap of an earlier backfill.
+        // A rewind needs a row that may be sent: its table is not held, and it precedes the end of
+        // the overlap, but the core will not drop it as a duplicate. The core normally drops the
+        // events that the overlap contains. Once a key has been rewound, however, it sends all of
+        // that key's events, so that the newest comes last. Such keys may already exist if the
+        // backfill is nested (`GapWatch::is_nested`).
         let may_be_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
             && (backfill.is_nested || !self.overlap.contains(event));
@@ -221,11 +209,9 @@ impl StreamState {
         event: OutboxEvent,
         commit_lsn: Lsn,
     ) -> Option<Change> {
-        // The tracker unpins a watched table if these digests show that the slot has streamed all its unprocessed rows.
         if self.permit.watched.contains(&relation) {
             self.report.watched_digests.push(digest(&event));
         }
-        // Within the overlap, the change also tells the core whether a backfill has already settled this event.
         self.overlap.classify(event, commit_lsn)
     }
 
@@ -241,8 +227,7 @@ impl StreamState {
     /// Returns the position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
     /// what this connection has received, since the server would believe it and skip events.
     ///
-    /// `lacks_receipts` says that some receipts could not be written, and that the stored state does not record their loss yet.
-    /// A tagged position is then 2 bytes short instead of 1, which tells the next session about the loss.
+    /// `lacks_receipts` is as in [`Permit::slot_position`].
     pub fn flush_position(&mut self, confirmed: Lsn, lacks_receipts: bool) -> Lsn {
         // Another client may have recreated the slot during a reconnect. Until a check has ruled that out, report zero, which the
         // server ignores. Any other position could move the new slot back to where the old one was, and so hide the replacement.
@@ -254,8 +239,7 @@ impl StreamState {
             return self.flushed;
         }
 
-        // Up to `permit.stored`, the position in the stored state, a position is reported as it is. A later one is either tagged or, if
-        // the result is `None`, not allowed yet.
+        // `None` means that the position may not be reported yet.
         let allowed =
             self.permit.slot_position(confirmed.min(self.report.received), lacks_receipts);
         if allowed.is_none() {
@@ -296,7 +280,7 @@ mod tests {
         StreamState::new(Lsn::ZERO, Protocol::V1, Arc::new(Permit::new(has_state, drain_end)))
     }
 
-    /// Lets a test edit the permit as the tracker would. `covered_until` is how far a check has verified the publication.
+    /// Lets a test edit the permit as the tracker would.
     fn permit(stream: &mut StreamState) -> &mut Permit {
         Arc::make_mut(&mut stream.permit)
     }
@@ -310,9 +294,9 @@ mod tests {
         let stream = &mut stream();
         stream.on_keepalive(Lsn::new(50), IN_TRANSACTION);
 
-        // The barrier is the WAL position at which the tracker last stored which tables are pinned. 24 precedes the stored position, and
-        // is reported unchanged. 40 lies between that position and the barrier, and is capped at 32. 48 has reached the barrier, and is
-        // reported as a tagged position, which is one byte short.
+        // 24 precedes the stored position, and is reported unchanged. 40 lies between that position
+        // and the barrier, and is capped at 32. 48 has reached the barrier, and is reported as a
+        // tagged position.
         permit(stream).barrier = Lsn::new(48);
         permit(stream).stored = Lsn::new(32);
         assert_eq!([24, 40, 48].map(|at| flush(stream, at)), [24, 32, 47]);

@@ -1,8 +1,10 @@
 //! Delays the backfill of a *successor*, a new table that has taken the name of its *predecessor*.
 //!
-//! A backfill runs ahead of whatever the slot still has, and does not read the predecessor's rows, so it would overtake them. Any session
-//! starts a backfill whose target is stored. The tracker therefore withholds the successor's target until the stream is settled up to
-//! the successor's first row, or up to a position that follows the replacement.
+//! A backfill runs ahead of whatever the slot still has, and does not read the predecessor's rows,
+//! so it would overtake them. A backfill starts once its *target*, the rows that a
+//! [`Survey`](super::Survey) has measured for it, is stored. The tracker therefore *withholds* the
+//! successor's target from the stored state until the stream is settled up to the successor's first
+//! row, or past the migration that replaced the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -18,17 +20,19 @@ use crate::primitives::lsn::Lsn;
 pub(super) struct Successors {
     /// The successors that await a backfill, by OID.
     tables: BTreeMap<u32, Successor>,
-    /// The OIDs of those whose measured target must not be stored yet.
+    /// The OIDs of the successors whose target is withheld.
     withheld: BTreeSet<u32>,
 }
 
 #[derive(Debug)]
 struct Successor {
     table: Arc<Table>,
+    /// The OID of the table that had this one's name before.
     predecessor: u32,
     /// Whether the predecessor is configured under its new name, and has a backfill of its own to run first.
     follows_backfill: bool,
-    /// A position that follows the replacement. It is `None` until the target is measured.
+    /// A WAL position after the migration that replaced the table. It is `None` until the
+    /// successor's survey has finished.
     replaced_before: Option<Lsn>,
 }
 
@@ -62,6 +66,8 @@ impl Successors {
         settled: Lsn,
         wal_end: Lsn,
     ) {
+        // These successors need not wait, because the reader has stopped at a row that follows
+        // their replacement, and all earlier events are settled.
         let reached = match report.held_relation {
             Some(relation) if report.last_event_end <= settled => self.lineage(relation),
             _ => BTreeSet::new(),
@@ -74,7 +80,7 @@ impl Successors {
             {
                 let replaced_before = *successor.replaced_before.get_or_insert(wal_end);
                 let is_backlog_settled = replaced_before <= settled || reached.contains(&table.oid);
-                // An empty target leaves all rows to the slot, which has them in order.
+                // A target without rows leaves all rows to the slot, which has them in order.
                 let may_overtake_slot = !is_backlog_settled && !target.is_empty();
                 if may_overtake_slot || successor.follows_backfill {
                     self.withheld.insert(table.oid);

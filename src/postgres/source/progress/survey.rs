@@ -1,7 +1,7 @@
-//! Decides the steps of a *survey*, which measures the unprocessed rows of one pinned table. Its driver runs the queries.
+//! Decides the steps of the survey of one pinned table. Its driver runs the queries.
 //!
-//! The usual result is the *target* of a backfill: a snapshot, and a range of the *order column*, which is the table's
-//! identity or serial column. It takes three steps:
+//! The usual result is a [`BackfillTarget`]: a snapshot, and a range of the table's order column.
+//! It takes three steps:
 //!
 //! 1. Wait for the table's current writers. A row that they inserted before the publication covered the table reaches no slot, so the
 //!    backfill must see it.
@@ -29,8 +29,8 @@ const BLOCKED_THRESHOLD: Duration = Duration::from_secs(2);
 pub enum SurveyGoal {
     /// Measure the target of a backfill.
     Target,
-    /// List the hashes (*digests*) of the unprocessed rows after step 1, for a table that cannot be backfilled automatically. Comparing
-    /// them with the rows that the slot streams shows whether the slot has really missed any.
+    /// List the digests of the unprocessed rows after step 1, for a watched table. Comparing them
+    /// with the rows that the slot streams shows whether the slot has really missed any.
     Inventory,
 }
 
@@ -143,8 +143,8 @@ impl SurveyRequest {
     pub fn is_equivalent_to(&self, other: &Self) -> bool {
         let ours = &self.table;
         let theirs = &other.table;
-        // The fingerprint summarizes the catalog rows that put the table in the publication, so it changes when they do. The
-        // `attnum` of the order column changes when that column is replaced.
+        // The fingerprint changes with the publication, and the `attnum` changes when the order
+        // column is replaced.
         (self.goal, &self.unprocessed_condition) == (other.goal, &other.unprocessed_condition)
             && (&ours.name, &ours.fingerprint, ours.order_attnum())
                 == (&theirs.name, &theirs.fingerprint, theirs.order_attnum())

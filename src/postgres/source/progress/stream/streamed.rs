@@ -4,9 +4,8 @@
 //! Stream Stop. The blocks can omit committed rows and include rolled-back ones, so they serve only to discard a
 //! transaction that provably has no events. For any other, the reader *falls back*: it reconnects with protocol 1.
 //!
-//! The proof needs empty blocks and a *stable* catalog: the tracker's periodic *checks* must have found the same tables
-//! and publication from before the transaction until after its commit. Each check gives the reader a new `permit`. While the reader
-//! waits for one, it is *blocked*, and says so in the `report` that it shares with the tracker.
+//! The proof needs empty blocks and a stable catalog: the tracker's checks must have found the same
+//! tables and publication from before the transaction until after its commit.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -92,8 +91,8 @@ impl StreamState {
         if self.blocks.needs_fallback {
             return Some(Protocol::V1);
         }
-        // The tracker allows the return to protocol 2 for one connection only, which it identifies by the number of reconnects so
-        // far. An old permit therefore cannot end a later fallback.
+        // The permission holds for one connection only, so that an old permit cannot end a later
+        // fallback.
         (self.permit.end_fallback_at_reconnects == Some(self.report.reconnects))
             .then_some(Protocol::V2)
     }
@@ -138,10 +137,6 @@ impl StreamState {
             Streamed::Commit { xid, .. } => (xid, true),
         };
 
-        // `stable` describes the period in which the checks have found no change of the catalog. The transactions with IDs from
-        // `stable.first_xid` on began within that period. `stable.can_hide_changes` is set if an outbox table or partition could
-        // still have been created and dropped unnoticed between two checks. `catalog_check` has the snapshot and the start time of the
-        // latest check.
         let (Some(stable), Some((snapshot, checked_at))) =
             (self.permit.stable_catalog, &self.permit.catalog_check)
         else {
