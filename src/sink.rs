@@ -1,14 +1,19 @@
 //! Defines the interface between the relay and its sinks.
 //!
-//! The relay enqueues events in order ([`SinkClient::enqueue`]), and the sink reports through a [`Mailbox`], in batches
-//! and in any order. `enqueue` never blocks: it declines an event if there is no room. A sink never resends an event
-//! after it has reported it. The relay decides what to send, and when, in `relay::core::order`.
+//! The relay enqueues events in order ([`SinkClient::enqueue`]), and the sink reports through a
+//! [`Mailbox`], in batches and in any order. `enqueue` never blocks: it declines an event if there
+//! is no room. A sink never resends an event after it has reported it. The relay decides what to
+//! send, and when.
 //!
 //! ```text
 //!  relay ── enqueue ──▶ sink ──▶ broker client ──▶ broker
 //!    ▲                                               │
 //!    └──── Mailbox: Report::Outcome, Report::Reset ◀─┘
 //! ```
+//!
+//! To *withdraw* deliveries is to take them back from the sink, so that the relay can park or skip
+//! them. In a *test start*, a sink connects and checks its settings, but creates and sends nothing.
+//! Names such as [`ProbeDetails`] call that a probe.
 //!
 //! The submodules are:
 //!
@@ -17,7 +22,7 @@
 //! - `null`, a sink for benchmarks and tests, which discards every event;
 //! - `request`, the common part of the HTTP, NATS, SQS and SNS sinks, which send one request per event or batch;
 //! - `mailbox`, the queue that carries a sink's reports to the relay;
-//! - `start`, which starts the configured sinks, either for delivery or only to test them;
+//! - `start`, which starts the configured sinks, either for delivery or in a test start;
 //! - `broker_wait`, which says how long a start waits for the broker;
 //! - `fault`, which compares startup failures, so that a reload can tell a new failure from an existing one;
 //! - `pasted`, a test helper that runs the commands of a fix in a shell, as an operator who pastes them would.
@@ -56,14 +61,16 @@ pub use mailbox::Mailbox;
 /// if the sink is about to declare such a queue.
 pub const NO_ROUTE: &str = "NO_ROUTE";
 
-/// Identifies a *delivery*, which is one event on its way to one sink. The relay assigns the numbers in commit order.
+/// Identifies a *delivery*, which is one event that is to be sent to one sink. The relay assigns
+/// the numbers in commit order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryId(pub u64);
 
 /// Identifies an ordered send queue. Events of one lane never overtake each other.
 ///
-/// For Kafka, a lane is a topic's partition. For RabbitMQ, it is the hash of the ordering key, and an event without a
-/// key has a lane of its own. Two events with the same ordering key and destination are always in the same lane.
+/// For Kafka, a lane is a topic's partition. By default, it is the hash of the ordering key, and an
+/// event without a key has a lane of its own. Two events with the same ordering key and destination
+/// are always in the same lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lane(pub u64);
 
@@ -86,17 +93,18 @@ pub struct RecordOffset {
     pub offset: u64,
 }
 
-/// How a delivery ended. If it is unknown whether the broker has the event, the sink reports no outcome, but a
-/// [`Report::Reset`], after which the relay enqueues the event again.
+/// How a delivery ended. If it is unknown whether the broker has the event, the sink reports either
+/// a [`Report::Reset`], or [`Outcome::Returned`] with a failure that is marked as in doubt.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// The broker has stored the event.
     Acknowledged,
     /// The broker has stored the event at this partition and offset.
     Appended(RecordOffset),
-    /// The broker has declined the event for now, for example with a nack or as unroutable. The relay retries only this
-    /// event, after a backoff, and does not repeat the later events of its lane. Only a sink that has a lane per ordering key
-    /// ([`LaneLimit::Fixed`]) may report this.
+    /// The broker has not accepted the event for now, as with a nack, an unroutable message or a
+    /// timeout. The relay retries only this event, after a backoff, and does not repeat the later
+    /// events of its lane. Only a sink that has a lane per ordering key ([`LaneLimit::Fixed`]) may
+    /// report this.
     Returned(Failure),
     /// The broker does not have the event, and an immediate retry would not help. The failure's class says whether the
     /// event itself is at fault.
@@ -107,6 +115,9 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
     /// A lane has one event in flight until its first acknowledgement, and then as many as there is room for.
+    ///
+    /// A Kafka broker accepts any first sequence number from a new producer, so a second batch
+    /// could otherwise overtake a rejected first one.
     SlowStart,
     /// A lane always has at most one event in flight, so that a rejection identifies the event that caused it.
     OneByOne,
@@ -161,7 +172,7 @@ impl Report {
 
 pub type Sink = Box<dyn SinkClient>;
 
-/// What a sink has learned in a *probe*, a test start that creates nothing. `pgoutbox check` prints it.
+/// What a sink has learned in a test start. `pgoutbox check` prints it.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeDetails {
     /// Descriptions of the missing broker objects that `pgoutbox run` would create.
@@ -189,9 +200,9 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Tells the sink that the oldest unconfirmed event was read at most `age` ago. The Kafka sink stops monitoring a topic
-    /// that has been idle for long. It does not count the last `age` as idle time, because the events of that period would
-    /// be sent to their topics again if the session ended now.
+    /// Tells the sink that the oldest unconfirmed event was read at most `age` ago. The events of
+    /// that period would be sent again if the session ended now, so their destinations do not count
+    /// as idle.
     fn set_unconfirmed_age(&mut self, _age: Duration) {}
 
     /// Returns the topics whose partition count has changed recently, so that keys have moved.
@@ -233,8 +244,9 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// Tells the sink, at the start of each session, how often `pgoutbox recover` has had each table's rows sent again. A sink
-    /// whose receivers deduplicate includes the count in its deduplication IDs, so that they do not discard those events.
+    /// Tells the sink, at the start of each session, how often `pgoutbox recover` has had each
+    /// table's rows sent again. A sink may include the count in its deduplication IDs, so that its
+    /// receiver does not discard those events.
     fn set_recoveries(&mut self, _: &Recoveries) {}
 
     /// Describes the quota that the broker is enforcing, if any.
@@ -242,8 +254,9 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
-    /// Takes the deliveries of [stalled](Report::Stalled) lanes back from the broker's client once they have timed out, so that they can be
-    /// parked. The relay calls this if its window is full and these deliveries take up much of it, or if the WAL budget is exceeded.
+    /// Takes the deliveries of [stalled](Report::Stalled) lanes back from the broker's client once
+    /// they have timed out, so that they can be parked. It is for when the relay cannot afford to
+    /// wait, for example because these deliveries fill its window.
     fn withdraw_stalled(&mut self) {}
 
     /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there is no room now, in

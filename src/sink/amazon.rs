@@ -1,7 +1,8 @@
 //! Implements the sinks for Amazon SQS and SNS. The shared driver in `sink::request` forms and schedules their batches.
 //!
-//! An event counts as delivered only if the response lists its entry as successful, with a message ID. No failure quotes the
-//! service's error message, which can contain the payload or the session token.
+//! An event counts as delivered only if the response lists its entry as successful, with a message
+//! ID. No failure quotes the service's error message, which can contain the payload, a header or
+//! the session token.
 //!
 //! - `message` converts an event, and checks the limits that all queues and topics have.
 //! - `sqs` and `sns` encode the requests, and `response` parses the responses with the help of `xml`.
@@ -43,7 +44,8 @@ use crate::routing::RoutedEvent;
 /// What an attribute adds to its header's name and value: its type, or the JSON syntax if headers are combined.
 const ATTRIBUTE_OVERHEAD_BYTES: usize = 32;
 
-/// Starts the sink. `destinations` are the queues or topics with fixed names, which a probe inspects.
+/// Starts the sink. `destinations` are the queues or topics with fixed names, which a test start
+/// inspects.
 pub(super) async fn start(
     config: &AmazonConfig,
     destinations: Vec<String>,
@@ -61,9 +63,10 @@ pub(super) async fn start(
 struct AmazonConnector {
     config: AmazonConfig,
     credentials: Arc<CredentialCache>,
-    /// This is `None` unless the start is a probe. In a running relay, a missing queue must not keep the sink from connecting.
+    /// This is `None` except in a test start. In a running relay, a missing queue must not keep the
+    /// sink from connecting.
     probed_destinations: Option<Vec<String>>,
-    /// A failed probe reports here which destination is at fault.
+    /// A failed test start reports here which destination is at fault.
     mailbox: Mailbox,
 }
 
@@ -116,7 +119,8 @@ impl Connection for AmazonConnection {
         let Some(first) = entries.first() else { return Vec::new() };
         let destination = first.event.destination.name();
 
-        // For each entry, this has the reason why it cannot be sent, or `None` if it is among the messages.
+        // Each element is the reason why its entry cannot be sent, or `None` if the entry is among
+        // the messages.
         let mut rejections = Vec::with_capacity(entries.len());
         let mut messages = Vec::with_capacity(entries.len());
         for entry in entries {

@@ -16,7 +16,7 @@ pub enum BrokerWait {
     Required,
     /// The start waits for the end of the first attempt, and succeeds whatever its result.
     FirstAttempt,
-    /// Like `FirstAttempt`, but a slow attempt is abandoned.
+    /// The start is like `FirstAttempt`, but abandons an attempt after `BRIEF_WAIT`.
     Brief,
 }
 

@@ -4,7 +4,7 @@ use super::{Mailbox, Report};
 use crate::config::SinkConfig;
 use crate::primitives::failure::{Failure, FailureClass};
 
-/// The failure of a *probe*, which starts one sink only to test it.
+/// The failure of one sink's test start.
 #[derive(Debug)]
 pub struct SinkFault<'a> {
     pub failure: Failure,
@@ -14,7 +14,8 @@ pub struct SinkFault<'a> {
 }
 
 impl<'a> SinkFault<'a> {
-    /// Describes a failed probe. It takes the failing destination, if any, from the reports in the probe's `mailbox`.
+    /// Describes a failed test start. It takes the failing destination, if any, from the reports in
+    /// the sink's `mailbox`.
     pub(super) fn new(sink: &'a SinkConfig, failure: Failure, mailbox: &Mailbox) -> Self {
         let mut reports = Vec::new();
         mailbox.take(&mut reports);

@@ -1,5 +1,4 @@
-//! Implements the webhook sink, which sends one `POST` per event (docs/http.md). The shared driver in `sink::request`
-//! schedules the requests.
+//! Implements the webhook sink, which sends one `POST` per event (docs/http.md).
 //!
 //! The configured URL may contain a secret, so error messages show only its origin, the endpoint's `address`.
 //!
@@ -60,11 +59,7 @@ impl Connection for HttpConnection {
 }
 
 impl HttpConnection {
-    /// Posts one event, and retries once if the connection breaks. `deduplication_id` lets the receiver recognize a duplicate.
-    ///
-    /// `Reply::Unreachable` makes the driver connect again. `Reply::unconfirmed` is a failure after which the receiver may have
-    /// the event, although it did not answer. Either the event or the receiver may have caused that, which
-    /// `FailureScope::Unknown` tells the relay.
+    /// Posts one event, and retries once if the connection breaks.
     async fn post(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
         let address = &endpoint.address;

@@ -7,20 +7,36 @@
 //!    └────────── Mailbox ◀────────────────────  Acknowledged     Rejected, Reset
 //! ```
 //!
-//! An event's lane is its partition, which is computed here as the Java client does. A *lookup* requests a topic's
-//! metadata. A topic or partition is *closed* while it accepts no events, and an idle topic is *retired*: it is not looked
-//! up until its next event. The partition count in use changes only between sessions, or after the topic was retired.
+//! This file is the side of the sink that the relay calls. The *driver* is the sink's background
+//! thread. An event's lane is its partition. The partition count in use changes only between
+//! sessions, or after the topic was retired.
 //!
-//! The relay sends the events of a lane in order. After a failure, no later event of that lane is written, because a
-//! producer that has failed is never used again. The sink replaces its producers and sends `Report::Reset`, which makes the
-//! relay enqueue its unacknowledged events again. `Report::Room` tells the relay to continue after the sink has declined an
-//! event, and `Report::Relane` makes it ask again for the lanes of waiting events. The latter is how the sink *announces* that
-//! it has learned a topic's partition count.
+//! After a failure, no later event of the same lane is written, because a producer that has failed
+//! is never used again. The sink also waits until the relay has taken a rejection or an
+//! announcement from the [`Mailbox`](super::Mailbox), because later events could otherwise overtake
+//! earlier ones.
 //!
-//! Reports in the mailbox are numbered, and `reports_taken()` is how many the relay has read. The sink uses this to wait
-//! until the relay knows of a rejection or an announcement, because later events could otherwise overtake earlier ones.
+//! # Terms
 //!
-//! This file is the side of the sink that the relay calls. The *driver* is the sink's background thread.
+//! | Term | Meaning |
+//! |---|---|
+//! | Lookup | A request for one topic's metadata. It is *refused* if the broker answers with an error |
+//! | Cluster probe | A request for the cluster's metadata, which tests the brokers while there is no topic to look up |
+//! | Gate | A topic's state. It is *open* while the topic accepts events, and *closed* while the topic is missing or rejects all writes |
+//! | Retired | An idle topic is not looked up until its next event *reactivates* it |
+//! | Stalled | A partition's oldest event in flight is overdue for its acknowledgement |
+//! | Suspended | A stalled partition lacks a leader or replicas, and accepts no events |
+//! | Silent | A leader neither acknowledges nor throttles anything |
+//! | Block | To report with [`Report::Blocked`] why a topic or the whole sink accepts no events |
+//! | Announce | To send [`Report::Relane`], so that the relay asks again where a lane's events can go |
+//! | Purge | To make a producer fail all its unacknowledged events |
+//! | Replacement | The producers are purged and closed, and new ones are created. A [`Report::Reset`] follows |
+//! | Resize | New producers connect, and take over once nothing is in flight, so that no event is duplicated |
+//! | Suspect, culprit | A broker rejects a batch as a whole, so each of its events is a suspect. *Isolation* sends them one by one to find the culprit |
+//! | Producer expiry | The time after which a broker forgets a producer, and no longer enforces the order of its batches |
+//! | Held back | An accepted event waits outside librdkafka until its partition may have another batch in flight |
+//!
+//! # Modules
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -31,10 +47,10 @@
 //! | `create` | The creation of missing topics |
 //! | `driver` | The thread that polls the producers, and carries out the decisions of `pool` |
 //! | `error` | Messages and fixes for Kafka's error codes |
-//! | `expiry_reader` | Reading `producer.id.expiration.ms`, after which a broker forgets a producer's sequence numbers |
+//! | `expiry_reader` | Reading the producer expiry from the brokers |
 //! | `failures` | Finding the event or topic that made deliveries fail |
 //! | `health` | Whether the cluster is reachable, and whether a partition hangs or is only slow |
-//! | `held` | The Kafka record of an event that `pipelining` holds back, until it may be given to a producer |
+//! | `held` | The record of an event that is held back |
 //! | `identity` | The cluster's ID, as receipts store it |
 //! | `inspector` | Running lookups on another thread, because they can be slow |
 //! | `log` | Reading records back from topics, for `pgoutbox verify` and `pgoutbox trace` |
@@ -140,15 +156,14 @@ const RECREATION_REPORT_TIME: Duration = Duration::from_secs(3600);
 const DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct KafkaSink {
-    /// The state that is shared with the background threads and the producers' callbacks.
     shared: Arc<Shared>,
     /// The current producers, and the state machine that assigns partitions to them.
     active: Arc<Mutex<ActivePool>>,
     /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
     driver: Thread,
-    /// The number of the last report that rejected an event *locally*, without sending it to a broker. No event is accepted
-    /// until the relay has taken that report.
+    /// The number of the last report that rejected an event *locally*, without sending it to a
+    /// broker.
     rejection_report: u64,
     /// Completes when the driver's thread ends, with an error if it panicked.
     driver_exit: oneshot::Receiver<()>,
@@ -163,7 +178,6 @@ impl KafkaSink {
         event: &RoutedEvent,
         size: usize,
     ) -> Option<Failure> {
-        // The error context builds failures whose messages and fixes name this sink's brokers.
         let error_context = &self.shared.error_context;
         let mut state = topic.lock();
         let partitions = state.partition_counters.len();
@@ -201,8 +215,8 @@ impl KafkaSink {
 
     /// Rejects an event without sending it. No other event is accepted until the relay has taken the report.
     fn reject(&mut self, id: DeliveryId, failure: Failure) {
-        // After a broker has rejected a whole batch, its events are *suspects*: they are retried one at a time to find the
-        // cause. If this event is a suspect, it now has its outcome, so that search must no longer wait for it.
+        // If this event is a suspect, it now has its outcome, so isolation must no longer wait for
+        // it.
         self.shared.suspects.lock().remove(&id);
         // `enqueue` declines all events until the relay has taken these reports, so `Room` tells the relay to offer them again.
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
@@ -259,14 +273,13 @@ impl KafkaSink {
 }
 
 impl SinkClient for KafkaSink {
-    /// A partition has one event in flight until its first acknowledgement, and then as many as there is room for.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::SlowStart
     }
 
-    /// Returns the event's lane, and whether that lane accepts events now. The lane is the event's partition, and an event
-    /// without a key is partitioned by its ID. Until a topic's partition count is announced, all its events get its *waiting
-    /// lane*, a placeholder from which nothing is sent.
+    /// The lane is the event's partition, and an event without a key is partitioned by its ID.
+    /// Until a topic's partition count is announced, all its events get its waiting lane, from
+    /// which nothing is sent.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let topic = self.topic(event);
         let mut state = topic.lock();
@@ -282,18 +295,14 @@ impl SinkClient for KafkaSink {
         (partition::lane(topic.index, partition), is_open)
     }
 
-    /// Records the age of the relay's oldest unconfirmed event. If the session ended now, every event since that one would be sent again,
-    /// and would need its topic. The time since that event therefore does not count as idle time for any topic.
     fn set_unconfirmed_age(&mut self, age: Duration) {
         *self.shared.unconfirmed_age.lock() = age;
     }
 
-    /// Returns whether a topic has a new partition count that is not in use yet.
     fn has_new_lanes(&self) -> bool {
         self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }
 
-    /// Returns the topics whose partition count has changed recently, for the relay's status.
     fn recently_repartitioned_topics(&self) -> Vec<String> {
         let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
         let topics = self.topics.list.iter();
@@ -301,7 +310,6 @@ impl SinkClient for KafkaSink {
         changed.map(|topic| topic.name.to_string()).collect()
     }
 
-    /// Returns the topics that were recently recreated or truncated, and so have lost records, for the relay's status.
     fn recreated_topics(&self) -> Vec<String> {
         let is_recent = |at: Instant| at.elapsed() < RECREATION_REPORT_TIME;
         let topics = self.shared.topics();
@@ -310,12 +318,11 @@ impl SinkClient for KafkaSink {
         recreated.map(|topic| topic.name.to_string()).collect()
     }
 
-    /// Returns the cluster's identity for receipts, or `None` until the brokers have reported it.
+    /// Returns `None` until the brokers have reported the cluster's identity.
     fn cluster(&self) -> Option<&ClusterIdentity> {
         self.shared.cluster.get()
     }
 
-    /// Starts to use each topic's new partition count, which moves keys to other lanes. The relay calls this between sessions.
     fn adopt_new_lanes(&mut self) {
         for topic in &self.topics.list {
             topic.lock().adopt_pending_count();
@@ -324,8 +331,6 @@ impl SinkClient for KafkaSink {
 
     /// Gives one event to a producer, which copies it. An event that the broker would certainly reject is rejected locally, even
     /// if earlier events of its lane are still in flight.
-    ///
-    /// Returns `true` if the event was queued or rejected, and `false` if it is declined for now, so that the relay must offer it again.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // The relay does not know yet of the last local rejection. This event may have the same key as the rejected one, and
         // would then overtake it.
@@ -353,8 +358,8 @@ impl SinkClient for KafkaSink {
             return false;
         }
 
-        // The pool chooses the partition's producer. It declines while it is paused, for example by a full queue, and until
-        // the relay has taken the report that ends the pause.
+        // The pool declines events while it is closed, for example because librdkafka's queue is
+        // full.
         let reports_taken = self.shared.mailbox.reports_taken();
         let Some(producer_index) = pool.admit(lane, leader, reports_taken) else { return false };
 
@@ -396,15 +401,15 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Wakes the driver if it can now send events that [`pipelining`] has held back.
+    /// Wakes the driver if it can now send events that were held back.
     fn end_batch(&mut self) {
         if self.active.lock().producers.as_ref().is_some_and(|it| it.can_release()) {
             self.driver.unpark();
         }
     }
 
-    /// Retries at once, because an operator has fixed something. Closed topics are looked up immediately. A topic's limits may
-    /// have been raised, so the next event that `local_rejection` would reject for exceeding one goes to the broker instead.
+    /// Closed topics are looked up immediately. A topic's limits may have been raised, so the next
+    /// event that `local_rejection` would reject for exceeding one goes to the broker instead.
     fn cancel_backoff(&mut self) {
         let now = Instant::now();
         for topic in &self.topics.list {
@@ -413,8 +418,7 @@ impl SinkClient for KafkaSink {
         self.driver.unpark();
     }
 
-    /// Describes the quota that the brokers are enforcing, if any. Azure Event Hubs has other quotas than Kafka, and so gets
-    /// another description.
+    /// Azure Event Hubs has other quotas than Kafka, and so gets another description.
     fn throttling(&self) -> Option<String> {
         let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
         let is_event_hubs = properties::is_event_hubs(&self.shared.error_context.brokers);
@@ -422,14 +426,10 @@ impl SinkClient for KafkaSink {
         times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
     }
 
-    /// Shortens the timeout after which the events for a hanging broker are purged from librdkafka, so that the relay can park
-    /// them. The relay calls this when it cannot afford to wait, for example because they fill its window.
     fn withdraw_stalled(&mut self) {
         self.active.lock().pool.submit(Command::WithdrawStalled);
     }
 
-    /// Purges all events from the producers, so that the relay can park or skip them during an outage. Nothing is accepted
-    /// until a broker answers again.
     fn withdraw_all(&mut self) {
         let must_wake_driver = self.active.lock().pool.submit(Command::Withdraw);
         if must_wake_driver {
@@ -437,7 +437,6 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Waits up to `grace` for the events in flight to be acknowledged, and closes the producers.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.request_stop(Instant::now() + grace);

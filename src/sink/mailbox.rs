@@ -3,9 +3,11 @@
 //! The relay is woken once, however many reports accumulate before it takes them. At full speed, one wake-up covers
 //! hundreds of deliveries.
 //!
-//! Some reports change what the relay may send. For example, after a sink has rejected an event, the relay keeps offering
-//! the later events of that key until it takes the report, and the sink must decline them. Reports therefore have sequence
-//! numbers, starting at 1, which a sink can compare with [`Mailbox::reports_taken`].
+//! Some reports change what the relay may send. For example, after a sink has rejected an event,
+//! the relay keeps offering the later events of that key until it takes the report, and the sink
+//! must decline them. Likewise, a relay that has not taken a reset yet would send new events ahead
+//! of those that it must send again. Reports therefore have sequence numbers, starting at 1, which
+//! a sink can compare with [`Mailbox::reports_taken`].
 
 use std::mem;
 use std::sync::Arc;
@@ -115,7 +117,7 @@ impl Mailbox {
 mod tests {
     use super::*;
 
-    // `Report::Room`, which says that a sink accepts events again, stands for any report in these tests.
+    // `Report::Room` stands for any report in these tests.
 
     #[tokio::test]
     async fn reports_come_out_in_the_order_they_went_in() {

@@ -32,7 +32,8 @@ use crate::routing::RoutedEvent;
 /// of band, and never replies to the request.
 const DENIAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts a NATS sink. `targets` are the destinations of the routes that use it, whose streams `pgoutbox check` inspects.
+/// Starts a NATS sink. `targets` are the subject templates of its routes, whose streams a test
+/// start inspects.
 pub(super) async fn start(
     config: &NatsConfig,
     targets: Vec<&TargetConfig>,
@@ -43,7 +44,7 @@ pub(super) async fn start(
         client_name: format!("pgoutbox:{}", context.relay),
         // Each route's subject template becomes a NATS wildcard, such as `orders.>`.
         subject_filters: targets.into_iter().filter_map(check::subject_filter).collect(),
-        // A probe is a start that only tests the settings, as for `pgoutbox check`, and must create no stream.
+        // A test start must create no stream.
         is_dry_run: context.is_probe,
     };
     RequestSink::start(connector, context).await
@@ -60,8 +61,7 @@ struct NatsConnection {
 }
 
 impl Connection for NatsConnection {
-    /// Publishes the event, and waits for a stream's acknowledgement. JetStream discards a message whose `deduplication_id`
-    /// it has recently seen, so that a retry is not stored twice.
+    /// Publishes the event, and waits for a stream's acknowledgement.
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let subject = event.destination.name();
         let sent_at = Instant::now();
@@ -96,7 +96,6 @@ impl Connection for NatsConnection {
         Box::pin(self.diagnose_failed_publish(&subject, error)).await
     }
 
-    /// Completes when the connection is lost.
     async fn closed(&self) {
         self.server_events.disconnected.notified().await;
     }

@@ -45,7 +45,7 @@ impl NullSink {
 }
 
 impl SinkClient for NullSink {
-    /// Returns the lane of the event's ordering key, which always accepts events. Events without a key share lane 0.
+    /// Events without a key share lane 0.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let accepts_events = true;
         (Lane(event.ordering_key.unwrap_or(0)), accepts_events)

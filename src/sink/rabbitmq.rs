@@ -10,9 +10,21 @@
 //! limited number may await their publisher confirms. The driver reconnects, never lapin. [`tap`] parses the incoming
 //! bytes for what lapin does not expose: the server's properties, and which messages were returned as unroutable.
 //!
-//! The other submodules are:
+//! # Terms
 //!
-//! - `channel` publishes on the AMQP channel that messages normally share, and collects the confirms.
+//! | Term | Meaning |
+//! |---|---|
+//! | Destination | An exchange together with a routing key |
+//! | Default exchange | The exchange with an empty name, which always exists. It routes a message to the queue that its routing key names |
+//! | Shared channel | The AMQP channel on which messages are normally published |
+//! | Publish probe, or probe | One message on a separate channel, which tests its destination. An error there harms no other message. Only one probe runs at a time |
+//! | Confirm | The broker's ack or nack of a message |
+//! | Return | The broker's notice that it could not route a message. The broker then still acks that message |
+//! | Greeting | The server's `connection.start` frame, with its version and SASL mechanisms |
+//!
+//! # Other submodules
+//!
+//! - `channel` publishes on the shared channel, and collects the confirms.
 //! - `connect` opens the socket and logs in.
 //! - `create` declares missing exchanges, queues and bindings, if the sink has a `create` section.
 //! - `credentials` renews an expiring token, and tells an expired secret from a missing permission.
@@ -21,8 +33,8 @@
 //! - `gates` keeps messages away from a failing exchange or destination during its backoff.
 //! - `link` wraps an open connection, and opens its channels.
 //! - `message` converts an event to an AMQP message, and checks its size.
-//! - `nacks` slows down publishing to destinations that answer with a negative confirm.
-//! - `probe` tests a destination with one message on a separate channel, where an error harms no other message.
+//! - `nacks` slows down publishing to destinations that answer with a nack.
+//! - `probe` runs a publish probe.
 //! - `protocol` defines the inputs and outputs of `state`.
 //! - `runtime` adapts tokio to lapin's runtime traits.
 
@@ -104,7 +116,7 @@ pub struct RabbitMqStartOptions<'a> {
     pub exchanges: &'a [String],
     /// The queues that routes address directly, through RabbitMQ's default exchange, and whose names have no placeholders.
     pub queues: &'a [String],
-    /// Whether the sink is only being checked. A dry run creates nothing, and fails if a destination is unusable.
+    /// Whether this is a test start, which fails if a destination is unusable.
     pub is_dry_run: bool,
     pub broker_wait: BrokerWait,
     pub mailbox: Mailbox,
@@ -112,20 +124,19 @@ pub struct RabbitMqStartOptions<'a> {
 }
 
 impl RabbitMqSink {
-    /// Connects to the first server that accepts the login, and starts the driver. It verifies that the named exchanges exist,
-    /// or creates them if `create` is configured. This takes at most 10 s per server, and 5 s per request about an exchange.
+    /// Connects to the first server that accepts the login, and starts the driver. It verifies that
+    /// the named exchanges exist, or creates them if `create` is configured.
     ///
     /// # Errors
     ///
     /// | Class | Cause |
     /// |---|---|
     /// | `Fixable` | With [`BrokerWait::Required`], the login, the virtual host or the TLS handshake was refused |
-    /// | `Fixable` | In a dry run, a named exchange is missing, or the user may not create it |
+    /// | `Fixable` | In a test start, a named exchange is missing, or the user may not create it |
     /// | `Transient` | With [`BrokerWait::Required`], no server has answered |
     pub async fn start(options: RabbitMqStartOptions<'_>) -> Result<Self, Failure> {
         let RabbitMqStartOptions { config, name, mailbox, metrics, .. } = options;
         let mut connector = Connector::new(config, options.connection_name);
-        // A link is a connection (`link.broker`) together with the channel on which it publishes.
         let link = match options.broker_wait.attempt(Box::pin(connector.connect())).await {
             Err(failure) if options.broker_wait.is_required() => return Err(failure),
             connected => connected,
@@ -203,7 +214,6 @@ impl SinkClient for RabbitMqSink {
         LaneLimit::Fixed(self.max_unsettled_per_key)
     }
 
-    /// Returns, for `pgoutbox check`, what the sink would create and the largest message body that the broker accepts.
     fn probe_details(&self) -> ProbeDetails {
         ProbeDetails {
             missing: self.missing.clone(),
@@ -215,9 +225,8 @@ impl SinkClient for RabbitMqSink {
     /// Accepts one event without waiting, or returns false if there is no room. An event that can never be a valid AMQP message
     /// is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
-        // `admit` returns the broker's size limits if the event may be sent, and `None` if too many messages are in flight.
-        // When a channel closes, a report tells the relay to send the unconfirmed events again. This event could overtake them, so `admit`
-        // also returns `None` until `reports_taken` shows that the relay has read that report.
+        // The event is declined if too many messages are in flight, or if the relay has not taken
+        // the last reset yet.
         let pending_messages = self.pending_batch.len();
         let reports_taken = self.handle.mailbox.reports_taken();
         let Some(limits) = self.handle.state.lock().admit(pending_messages, reports_taken) else {
@@ -247,8 +256,7 @@ impl SinkClient for RabbitMqSink {
     /// Passes the pending batch to the state machine, and wakes the driver to publish it.
     fn end_batch(&mut self) {
         if !self.pending_batch.is_empty() {
-            // `accept` empties the batch. It discards the messages if their channel has closed and the relay has not read the report of
-            // the closure yet. Nothing is lost, because that report makes the relay enqueue these events again.
+            // `accept` empties the batch.
             self.handle
                 .state
                 .lock()
@@ -257,13 +265,12 @@ impl SinkClient for RabbitMqSink {
         }
     }
 
-    /// Ends the backoff of every failing destination, so that its next message is tried immediately.
     fn cancel_backoff(&mut self) {
         self.handle.submit(Command::RetryNow);
     }
 
-    /// Hands all events without a publisher confirm back to the relay, so that it can park them. The sink then accepts no
-    /// events until the broker has answered for those that were already published, or a new connection is open.
+    /// After a withdrawal, the sink accepts no events until the broker has answered for those that
+    /// were already published, or a new connection is open.
     fn withdraw_all(&mut self) {
         self.pending_batch.clear();
         self.handle.submit(Command::Withdraw);

@@ -4,7 +4,7 @@
 //! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The sink also limits its
 //! total of events in flight, and the relay decides how the destinations share them.
 //!
-//! - `batch` groups the waiting events into requests, if the receiver accepts several at once.
+//! - `batch` combines the waiting events into requests, if the receiver accepts several at once.
 //! - `deduplication` computes each event's *deduplication ID*, by which the receiver can recognize a redelivered event.
 //! - `driver` is the background task that connects, sends the requests and reports their outcomes.
 //! - `inbox` queues the events between the relay and that task.
@@ -39,10 +39,9 @@ use crate::routing::RoutedEvent;
 pub(super) struct SinkContext<'a> {
     /// The relay's name.
     pub relay: &'a str,
-    /// Whether the source polls its tables. A polled event can contain the time at which it was read, which changes after
-    /// a restart and so must be left out of its deduplication ID.
+    /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
-    /// Whether the sink is started only to test its settings, as by `check`. It then creates and sends nothing.
+    /// Whether this is a test start.
     pub is_probe: bool,
     pub broker_wait: BrokerWait,
     pub mailbox: &'a Mailbox,
@@ -104,8 +103,8 @@ pub(super) trait Connection: Send + Sync + 'static {
         pending()
     }
 
-    /// Collects what `pgoutbox check` prints about the broker: its size limit, the missing objects that a real start would
-    /// create, and warnings. It is called only if [`SinkContext::is_probe`] is set.
+    /// Collects what `pgoutbox check` prints about the broker: its size limit, the missing objects
+    /// that a real start would create, and warnings. It is called only in a test start.
     fn inspect(&self) -> impl Future<Output = ProbeDetails> + Send {
         async { ProbeDetails::default() }
     }
@@ -132,7 +131,6 @@ pub(super) enum Reply {
 impl Reply {
     /// Builds the reply for a request that the receiver may or may not have accepted, as after a timeout.
     pub(super) fn unconfirmed(failure: Failure) -> Self {
-        // `unacknowledged` marks the failure as a timeout whose delivery is in doubt.
         Self::Failed(failure.unacknowledged())
     }
 
@@ -209,10 +207,9 @@ impl RequestSink {
     }
 }
 
-// `SinkClient::withdraw_all`, with which the relay takes events back from an unreachable sink to park them, keeps its empty
-// default. This sink hands all events back by itself when it loses its connection.
+// `withdraw_all` keeps its empty default, because this sink hands all events back automatically
+// when it loses its connection.
 impl SinkClient for RequestSink {
-    /// Allows one event in flight per lane, which for this sink is an ordering key.
     fn lane_limit(&self) -> LaneLimit {
         LaneLimit::Fixed(1)
     }
@@ -231,13 +228,11 @@ impl SinkClient for RequestSink {
         true
     }
 
-    /// Queues the event for the driver. Returns `false` if the inbox is full or the sink is not connected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         self.inbox.push(id, event)
     }
 
-    /// Stores how often `pgoutbox recover` has requested each table's rows again. The driver appends that count to the
-    /// deduplication IDs if [`Connector::RECOVERY_CHANGES_DEDUPLICATION_IDS`] is set.
+    /// The counts matter only if [`Connector::RECOVERY_CHANGES_DEDUPLICATION_IDS`] is set.
     fn set_recoveries(&mut self, recoveries: &Recoveries) {
         self.inbox.recoveries.lock().clone_from(recoveries);
     }

@@ -1,7 +1,4 @@
 //! Starts the configured sinks. This is the only module that knows every kind of sink.
-//!
-//! The supervisor starts them for delivery. `check`, reloads and standby instances also *probe* them: each sink is started
-//! and stopped without creating or sending anything, to find out whether its settings work.
 
 use std::time::Duration;
 
@@ -15,13 +12,13 @@ use crate::sink::rabbitmq::{self, RabbitMqSink};
 use crate::sink::request::SinkContext;
 use crate::sink::{BrokerWait, Mailbox, ProbeDetails, Sink, SinkClient, http, stdout};
 
-/// How long a probed sink may take to stop. This is short, because nothing was sent.
+/// How long a sink may take to stop after a test start. This is short, because nothing was sent.
 const PROBE_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMode {
-    /// The start only tests the settings. It fails unless the broker is reachable, and creates nothing. If it fails because
-    /// of one destination, a `Report::Blocked` in the mailbox names that destination.
+    /// This is a test start. It fails unless the broker is reachable. If it fails because of one
+    /// destination, a `Report::Blocked` in the mailbox names that destination.
     Probe,
     /// The sink will deliver events.
     Deliver(BrokerWait),
@@ -91,7 +88,6 @@ pub async fn start(
         SinkConfig::Http(http) => return http::start(http, context).await.map(boxed),
         #[cfg(feature = "nats")]
         SinkConfig::Nats(nats) => {
-            // The targets are the subject templates of the routes to this sink.
             return super::nats::start(nats, config.targets(index).collect(), context)
                 .await
                 .map(boxed);
@@ -128,7 +124,7 @@ fn boxed(sink: impl SinkClient + 'static) -> Sink {
     Box::new(sink)
 }
 
-/// The result of probing one sink.
+/// The result of one sink's test start.
 #[derive(Debug)]
 pub struct SinkProbe {
     /// The sink's name.
@@ -136,14 +132,14 @@ pub struct SinkProbe {
     pub outcome: Result<FixedDestinations, Failure>,
 }
 
-/// The result of a successful probe. It lists the sink's *fixed* destinations, whose names have no template placeholder
-/// and so are known before any event arrives.
+/// The result of a successful test start. It lists the sink's *fixed* destinations, whose names
+/// have no template placeholder and so are known before any event arrives.
 #[derive(Debug)]
 pub struct FixedDestinations {
     /// The sink's word for a destination, in the singular, such as `topic`.
     pub kind: &'static str,
     pub names: Vec<String>,
-    /// What else the probe has found: the broker's size limit, the missing objects that `run` would create, and warnings.
+    /// What else the test start has found.
     pub details: ProbeDetails,
 }
 
@@ -157,9 +153,8 @@ pub async fn probe_sinks(config: &Config) -> Result<Vec<SinkProbe>, Failure> {
     Ok(probes.into_iter().map(|(probe, ..)| probe).collect())
 }
 
-/// Probes the sinks, and returns each failure with its sink's settings and the failing destination, if there is one. A reload
-/// compares these with the faults of the running configuration, to find out which ones are new. The sinks that
-/// `skipped` names are not contacted.
+/// Tests the sinks, and returns each failure with its sink's settings and the failing destination,
+/// if there is one. The sinks that `skipped` names are not contacted.
 pub async fn probe_for_faults<'a>(
     config: &'a Config,
     skipped: &[String],
@@ -174,13 +169,13 @@ pub async fn probe_for_faults<'a>(
     Ok(faults)
 }
 
-/// Probes the sinks in their configured order, except those that `skipped` names. Each result comes with the sink's settings, and
-/// the mailbox that holds its reports.
+/// Tests the sinks in their configured order, except those that `skipped` names. Each result comes
+/// with the sink's settings, and the mailbox that holds its reports.
 async fn probe_with_mailboxes<'a>(
     config: &'a Config,
     skipped: &[String],
 ) -> Result<Vec<(SinkProbe, &'a SinkConfig, Mailbox)>, Failure> {
-    // A sink cannot start without metrics. These ones are discarded after the probe.
+    // A sink cannot start without metrics. These are discarded after the test start.
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
         Failure::configuration("cannot register the sinks' metrics").cause(error)
@@ -224,8 +219,8 @@ pub fn literal_destinations(config: &Config, sink_index: usize) -> Vec<String> {
     names
 }
 
-/// Returns the RabbitMQ queues that the sink's routes address directly: the routing keys without a placeholder that are
-/// used with the default exchange, whose name is empty.
+/// Returns the RabbitMQ queues that the sink's routes address directly: the routing keys without a
+/// placeholder that are used with the default exchange.
 fn literal_queues(config: &Config, sink_index: usize) -> Vec<String> {
     let names = config.targets(sink_index).filter_map(|target| match target {
         // `exchange` is a template, and one without parts is the empty name.

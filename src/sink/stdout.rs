@@ -83,7 +83,6 @@ impl StdoutSink {
 }
 
 impl SinkClient for StdoutSink {
-    /// Returns the event's lane, and whether that lane accepts events now, which it always does.
     fn lane(&mut self, _: &RoutedEvent) -> (Lane, bool) {
         // All events share one lane, because the output is a single ordered stream.
         let is_open = true;
@@ -173,7 +172,6 @@ fn write_lines(
         }
 
         if let Err(error) = output.write_all(&batch.text).and_then(|()| output.flush()) {
-            // Without a destination, the report applies to the whole sink.
             mailbox.put(Report::Blocked { destination: None, failure: write_failure(error) });
             return;
         }
@@ -182,7 +180,7 @@ fn write_lines(
     }
 }
 
-/// Describes a failed write. The failure is `definite`, which means that retrying cannot help.
+/// Describes a failed write, which no retry can fix.
 fn write_failure(error: io::Error) -> Failure {
     if error.kind() == io::ErrorKind::BrokenPipe {
         return Failure::definite("stdout closed")

@@ -1,7 +1,7 @@
-//! Inspects a sink's queues or topics in a *probe*, the test start of `pgoutbox check`, a reload or a standby. It sends no message.
+//! Inspects a sink's queues or topics in a test start.
 //!
-//! A missing or unreachable destination fails the probe. A missing permission to read its attributes is only a warning,
-//! because delivery does not need it.
+//! A missing or unreachable destination fails the test start. A missing permission to read its
+//! attributes is only a warning, because delivery does not need it.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::config::{AmazonConfig, AmazonService};
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::sink::{Mailbox, ProbeDetails, Report};
 
-/// Inspects the destinations with these `names`, which are those without a template placeholder. If one fails, a report in `mailbox`
-/// names it, so that a reload can tell a new fault from an existing one.
+/// Inspects the destinations with these `names`, which are those without a template placeholder. If
+/// one fails, a report in `mailbox` names it.
 pub(super) async fn inspect(
     client: &AmazonClient,
     names: &[String],

@@ -1,6 +1,7 @@
-//! Offers the operations of SQS and SNS in one form, and caches what it learns about each queue or topic.
+//! Offers the operations of SQS and SNS through one interface, and caches the address and size
+//! limit of each queue or topic.
 //!
-//! A failed lookup is not cached, and affects only its own destination.
+//! A failure to read them is not cached, and affects only its own destination.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub(super) struct AmazonClient {
 
 #[derive(Default)]
 struct CachedDestination {
-    /// The queue's URL or the topic's ARN. Concurrent batches share one lookup.
+    /// The queue's URL or the topic's ARN. Concurrent batches share one request for it.
     address: OnceCell<Arc<str>>,
     /// The size limit in bytes, and when it was read.
     size_limit: Mutex<Option<(usize, Instant)>>,

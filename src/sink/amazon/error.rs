@@ -33,7 +33,8 @@ impl ErrorCause {
         matches!(self, Self::InvalidContents | Self::TooLong | Self::InvalidParameter)
     }
 
-    /// Accepts current and legacy codes. A response without a code has one such as `HTTP_429`.
+    /// Classifies a current or legacy error code. A response without a code gets one from its
+    /// status, such as `HTTP_429`.
     fn from_code(code: &str) -> Self {
         match code.trim_start_matches("AWS.SimpleQueueService.").trim_end_matches("Exception") {
             "RequestThrottled"
@@ -91,8 +92,9 @@ impl Operation<'_> {
         self.action.ends_with("Batch")
     }
 
-    /// Builds the failure for the error of a request or an entry. `is_server_fault` stands for a 5xx status, or an entry without
-    /// `SenderFault`. If a request with several messages fails as poison, the caller must find out which one is at fault.
+    /// Builds the failure for the error of a request or an entry. `is_server_fault` is true for a
+    /// 5xx status, and for a failed entry without `SenderFault`. If a request with several messages
+    /// fails as poison, the caller must find out which one is at fault.
     pub(super) fn failure(self, code: &str, is_server_fault: bool) -> Failure {
         let Self { service, action, region, destination } = self;
         let word = service.name_rules().word;

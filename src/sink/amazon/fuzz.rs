@@ -1,4 +1,4 @@
-//! States what must hold for any response of SQS or SNS. `tests/fuzz.rs` and the fuzzer call it with arbitrary bytes.
+//! Provides the fuzz target for the parsers of SQS and SNS responses.
 
 use super::response::{self, BatchResponse, EntryStatus, MAX_ERROR_CODE_BYTES};
 

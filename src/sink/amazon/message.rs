@@ -28,7 +28,7 @@ pub(super) struct Message<'a> {
     pub body: Cow<'a, str>,
     /// At most ten attributes, with distinct names.
     pub attributes: Vec<Attribute<'a>>,
-    /// The `MessageGroupId`, or `None` unless the destination is FIFO.
+    /// The `MessageGroupId`, or `None` unless the destination is a FIFO queue or topic.
     pub group_id: Option<Cow<'a, str>>,
     /// The `MessageDeduplicationId`, or `None` unless the destination is FIFO.
     pub deduplication_id: Option<&'a str>,
@@ -111,8 +111,9 @@ fn check_size(bytes: usize, encoding: BodyEncoding) -> Result<(), Failure> {
     .fix("route the event to a sink that accepts larger messages"))
 }
 
-/// Returns the message group, within which a FIFO destination keeps order. It must never change between releases. A key that is
-/// not a valid group ID is replaced by its SHA-256 in hexadecimal, and an event without a key gets a group of its own.
+/// Returns the ID of the *message group*, within which a FIFO queue or topic keeps the order. The
+/// ID must never change between releases. A key that is not a valid group ID is replaced by its
+/// SHA-256 in hexadecimal, and an event without a key gets a message group of its own.
 fn group_id<'a>(key: Option<&'a [u8]>, deduplication_id: &'a str) -> Cow<'a, str> {
     let Some(key) = key else { return Cow::Borrowed(deduplication_id) };
     if (1..=MAX_GROUP_ID_BYTES).contains(&key.len()) && key.iter().all(u8::is_ascii_graphic) {

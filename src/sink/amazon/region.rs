@@ -1,6 +1,7 @@
-//! Derives endpoints and ARNs from a region's *partition*, which is a group of AWS regions with its own domain.
+//! Derives endpoints and ARNs from a region's *AWS partition*, which is a set of regions with its
+//! own domain.
 
-/// The region prefix, name and domain of each partition other than `aws`.
+/// The region prefix, name and domain of each AWS partition other than `aws`.
 const PARTITIONS: [(&str, &str, &str); 7] = [
     ("cn-", "aws-cn", "amazonaws.com.cn"),
     ("eusc-", "aws-eusc", "amazonaws.eu"),

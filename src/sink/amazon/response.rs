@@ -1,6 +1,6 @@
 //! Parses the responses of SQS, which are JSON, and of SNS, which are XML. Each parser returns `None` for an unreadable body.
 //!
-//! Only the code of an error is read. Its message can quote the payload, a header or the session token.
+//! Only the code of an error is read, because its message can quote secrets.
 
 use std::collections::BTreeMap;
 

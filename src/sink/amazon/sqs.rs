@@ -10,7 +10,7 @@ use crate::primitives::failure::Failure;
 /// An estimate of what the syntax and the IDs add to each message, for sizing the buffer.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 
-/// Without an `account`, SQS looks in that of the credentials.
+/// Without an `account`, SQS looks for the queue in the account of the credentials.
 pub(super) fn get_queue_url(name: &str, account: Option<&str>) -> Bytes {
     let request = match account {
         Some(account) => json!({ "QueueName": name, "QueueOwnerAWSAccountId": account }),

@@ -36,8 +36,8 @@ pub(super) struct SignedTransport {
     credentials: Arc<CredentialCache>,
 }
 
-/// What all requests for one batch share, including the lookups of its destination's URL and size limit, and the requests
-/// into which it is split.
+/// The state that all requests for one batch share. They include the requests for the destination's
+/// URL and size limit, and those into which the batch is split.
 pub(super) struct Attempt {
     started_at: Instant,
     timeout: Duration,

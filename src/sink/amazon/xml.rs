@@ -23,7 +23,7 @@ const MAX_DEPTH: usize = 16;
 
 #[derive(Default)]
 pub(super) struct XmlElement<'a> {
-    /// This is empty for the root element.
+    /// The element's name, which is empty for the root.
     name: &'static str,
     text: Cow<'a, str>,
     children: Vec<Self>,

@@ -1,5 +1,5 @@
-//! Builds the webhook sink's HTTP client, after testing that the receiver or its proxy can be reached. The test sends no
-//! request to the receiver. The driver in `sink::request` uses this module to connect, and the SQS and SNS sinks share [`open_pool`].
+//! Builds the webhook sink's HTTP client, after testing that the receiver or its proxy can be
+//! reached. The test sends no request to the receiver.
 
 use std::time::Duration;
 
@@ -30,7 +30,6 @@ pub(super) struct HttpConnector(pub HttpSinkConfig);
 impl Connector for HttpConnector {
     type Connection = HttpConnection;
 
-    /// Returns the most requests that may be in flight at once.
     fn concurrency(&self) -> usize {
         self.0.concurrency
     }
@@ -87,7 +86,6 @@ async fn probe(address: &str, tls_settings: &TlsFiles, peer: &str) -> Result<(),
         return test_tunnel(address, peer, socket).await;
     }
 
-    // "the receiver" is what error messages call the server.
     let mut stream = tls::connect(tls_settings, "the receiver", host, socket).await?;
     if let Ok(Err(error)) = timeout(ALERT_TIMEOUT, stream.read_u8()).await
         && let Some(failure) =

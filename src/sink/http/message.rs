@@ -14,7 +14,6 @@ use crate::routing::{ContentKind, RoutedEvent};
 use crate::sink::request::invalid_header;
 
 /// Builds the `POST` for an event. Its destination is a path, which is appended to the sink's URL.
-/// `deduplication_id` lets the receiver recognize a duplicate of the event.
 pub(super) fn request(
     client: &Client,
     config: &HttpSinkConfig,

@@ -1,8 +1,5 @@
 //! Classifies a webhook's HTTP response by its status. Error messages never include the response's body, because it may
 //! echo the request's URL or headers, which can contain secrets.
-//!
-//! A failure is `Poison` if the event can never be accepted, `Transient` if a retry may succeed, and `Fixable` if an
-//! operator must act.
 
 use std::time::Duration;
 
@@ -51,7 +48,7 @@ pub(super) fn classify_response<B>(address: &str, response: &Response<B>) -> Rep
         .fix(fix)
         .with_scope(scope);
     if status.is_server_error() {
-        // The delivery is *in doubt*: the receiver may have processed the event before it failed.
+        // The receiver may have processed the event before it failed.
         failure = failure.in_doubt();
     }
 

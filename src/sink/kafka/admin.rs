@@ -1,6 +1,4 @@
-//! Reads the metadata and the settings of topics and brokers, for the Kafka sink's background threads and for
-//! `pgoutbox check`. A *lookup* is a metadata request for one topic. `TopicSettings` is a map of configuration entries,
-//! and is used for a broker's settings too.
+//! Reads the metadata and the settings of topics and brokers.
 
 use std::sync::OnceLock;
 use std::time::Duration;

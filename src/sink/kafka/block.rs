@@ -1,9 +1,8 @@
-//! Tracks which destinations the Kafka sink's monitor has reported as blocked, and what unblocks each.
+//! Tracks which topics are blocked, and what unblocks each. The methods take `None` for the whole
+//! sink.
 //!
-//! Here, a *destination* is a topic or the whole sink, for which the methods take `None`. A `Report::Blocked` tells the relay
-//! why a destination cannot be written to, and the destination stays *blocked* until a `Report::Unblocked`. Blocking it twice
-//! yields two reports, which is harmless because the later one replaces the earlier. A partition is *stalled* if an
-//! acknowledgement is overdue.
+//! Blocking a topic twice yields two reports, which is harmless because the later one replaces the
+//! earlier.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Derives two limits from a producer's properties: the largest message that librdkafka accepts, and how much it is
-//! certain to put into a single batch. Where several batches in flight could be reordered, the sink gives librdkafka only
-//! that much of a partition's events at a time, so that they form one batch.
+//! Derives two limits from a producer's properties: the largest message that librdkafka accepts,
+//! and how much it is certain to put into a single batch. Events that were held back are released
+//! up to the second limit, so that they form one batch.
 
 use rdkafka::config::ClientConfig;
 
@@ -13,7 +13,6 @@ const DEFAULT_BATCH_RECORDS: usize = 10_000;
 /// longest possible topic name, but excludes the client ID.
 const REQUEST_HEADER_BYTES: usize = 400;
 
-/// The limits that a producer's properties set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientLimits {
     /// The number and total size of the records that are certain to fit into one batch.

@@ -28,8 +28,6 @@ use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::Failure;
 
-// These are exported for `pgoutbox check`. `ErrorContext` has the bootstrap servers and the principal that its fixes name, and the
-// function `number` parses a numeric entry of a topic's settings.
 pub use super::error::ErrorContext;
 pub use super::settings::number;
 
@@ -49,7 +47,6 @@ pub struct Broker {
 /// What a cluster has reported about itself and the requested topics.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
-    /// The bootstrap servers and the principal, for error messages and their fixes.
     pub error_context: ErrorContext,
     pub broker_count: usize,
     /// Ids of the brokers that lead partitions of the topics.
@@ -88,7 +85,6 @@ pub struct FoundTopic {
 pub async fn probe_brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
     let forbid_auto_creation = true;
     let properties = properties::client(config, client_id, forbid_auto_creation);
-    // This is the SASL OAUTHBEARER token to log in with, or `None` if the sink uses no tokens.
     let token = token::get(config).await?;
 
     let mut attempts = JoinSet::new();

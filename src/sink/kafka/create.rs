@@ -1,11 +1,8 @@
-//! Creates the topics that the Kafka sink finds to be missing, at its start or in a later *lookup* of their metadata.
+//! Creates the topics that the sink finds to be missing.
 //!
 //! With the setting `create_topics`, the sink sends `CreateTopics` requests. Its lookups then do not trigger the brokers'
 //! auto-creation, which would ignore the configured options. If another relay creates the topic first, that counts as a
 //! success. Without the setting, the sink relies on auto-creation, and triggers it with a lookup.
-//!
-//! `Shared` is the state that the sink's threads share, and `Admin` is its Kafka admin client. `ErrorContext` has the
-//! brokers and the identity that messages and suggested commands must name.
 
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -22,8 +19,9 @@ use crate::primitives::failure::Failure;
 const BROKER_DEFAULT: i32 = -1;
 
 impl Shared {
-    /// Creates `topic` if the lookup result `found` is a `Refused` with one of Kafka's codes for an unknown topic. Any other result is
-    /// returned unchanged. A successful request returns `Lookup::Pending`, which tells the caller to look the topic up again.
+    /// Creates `topic` if the lookup result `found` says that it is missing. Any other result is
+    /// returned unchanged. A successful request returns `Lookup::Pending`, which tells the caller
+    /// to look the topic up again.
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
             (Some(options), Lookup::Refused(code)) if error::is_missing(code) => {

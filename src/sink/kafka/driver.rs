@@ -1,18 +1,8 @@
 //! Runs the Kafka sink's background thread. It polls the producers, runs the monitor, and carries out the actions of the
 //! [pool](super::pool).
 //!
-//! Producers change in two ways. A *replacement* purges and closes them, and then creates new ones. A *resize* connects
-//! new ones in the background, and switches once nothing is in flight. Both end with a `Report::Reset`, which makes the
-//! relay enqueue its unacknowledged events again, at a *pace* that limits the events in flight per partition.
-//!
-//! The pool, a topic or a lane is *closed* while it accepts no events. A *lookup* requests a topic's metadata. The events
-//! of a rejected batch are *suspects*, and *isolation* sends them one at a time to find the one that caused the rejection.
-//!
-//! `monitor.health()` is the part of the monitor that tracks whether the sink accepts events, at which pace, and whether the
-//! producers must be replaced. A replacement is `Planned` if no delivery has failed.
-//!
-//! Reports reach the relay through the *mailbox*, which numbers them. `pool.open(report_number)` makes the pool accept events
-//! again, but only from the moment when the relay has read that report.
+//! The monitor's `health` says whether the sink accepts events, at which pace, and whether the
+//! producers must be replaced.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -35,9 +25,8 @@ use crate::sink::Report;
 /// How long a resize waits for the old producers to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often to look for *stale* batches, which have been in flight for so long that the broker may forget their producer's
-/// ID. The broker would then stop checking sequence numbers and could write the batches out of order, so the producers must
-/// be replaced first.
+/// How often to look for batches that have been in flight for so long that the broker may forget
+/// their producer. It could then write them out of order, so the producers must be replaced first.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pool and its producers, under one lock. The relay holds it while it sends, so that no event reaches a producer after the
@@ -55,10 +44,8 @@ enum NextProducers {
 }
 
 pub(super) struct Driver {
-    /// The state that all of the sink's threads use: its topics, suspects, mailbox and metrics.
     shared: Arc<Shared>,
     active: Arc<Mutex<ActivePool>>,
-    /// Runs the monitor, which decides whether the cluster, a topic or a partition accepts events.
     monitor: MonitorShell,
     /// The new producers, while a resize is in progress.
     next: Option<NextProducers>,
@@ -89,11 +76,7 @@ impl Driver {
             let action = self.active.lock().pool.step(observed, Instant::now());
             match action {
                 Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
-                // During an outage, the relay asks the sink to return all unacknowledged events, in order to park them. `on_withdrawal`
-                // requests a replacement, which purges those events from the producers.
                 Action::Run(Command::Withdraw) => self.monitor.health().on_withdrawal(),
-                // The relay asks the sink to return the events that wait for a hanging broker, typically because they fill its window.
-                // `on_window_full` shortens the timeout after which such a broker causes a replacement.
                 Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
                 Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
                 Action::Replace(why) => self.replace(why),
@@ -116,19 +99,17 @@ impl Driver {
     /// Polls the producers and the monitor, and returns the time until the next topic lookup.
     fn poll(&mut self) -> Duration {
         let Some(producers) = self.producers() else { return Duration::MAX };
-        // Lookups use only the first producer. The monitor must know if there are others, because a successful lookup does not prove
-        // that their connections work.
+        // Lookups use only the first producer, so a successful one does not prove that the
+        // connections of the others work.
         self.monitor.has_several_producers = self.active.lock().pool.has_several_producers();
         let next_lookup = self.monitor.poll_lookups(&producers);
         let acknowledged = producers.poll();
         self.active.lock().pool.on_polled(&acknowledged, Instant::now());
-        // The monitor samples the brokers' throttling and each partition's progress.
         self.monitor.observe(&producers);
         self.check_for_stale_batches(&producers);
 
-        // The monitor *retires* a topic that has been idle for long: it stops looking the topic up. That must not happen between
-        // the relay's check that a topic is open and the moment when its event counts as in flight. The relay holds this
-        // lock throughout that time.
+        // A topic must not be retired between the relay's check that it is open and the moment when
+        // its event counts as in flight. The relay holds this lock throughout that time.
         let active = self.active.lock();
         self.monitor.retire_idle_topics();
         drop(active);
@@ -164,12 +145,11 @@ impl Driver {
         Observation {
             replacement,
             accepts_events,
-            // This is healthy, throttled or degraded. The pool grows only while the cluster is healthy.
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health().pace(),
             active_topics: topics,
-            // A *renewal* exchanges working producers without duplicating events, by a resize to the same size. The monitor
-            // asks for one if most topics are retired, because librdkafka never frees a topic that a producer has used.
+            // The monitor asks for new producers if most topics are retired, because librdkafka
+            // never frees a topic that a producer has used.
             needs_renewal: is_outdated || self.monitor.needs_new_producers(),
             has_connected: self.has_connected(),
         }
@@ -187,8 +167,8 @@ impl Driver {
         Some(true)
     }
 
-    /// Tells the monitor how the search among the suspects is going, and returns whether it is over: every suspect has an
-    /// outcome or was parked, or the search makes no progress. Returns `false` if no search has begun.
+    /// Reports the progress of isolation to the monitor, and returns whether it is over. Returns
+    /// `false` if none has begun.
     fn isolation_is_over(&mut self) -> bool {
         let topics = self.shared.topics();
         let suspects = self.shared.suspects.lock();
@@ -289,8 +269,8 @@ impl Driver {
         });
     }
 
-    /// Reopens the pool, for example after librdkafka's queue was full. `Report::Room` tells the relay that it may send again, and
-    /// events are accepted once the relay has read that report.
+    /// Reopens the pool, for example after librdkafka's queue was full. Events are accepted once
+    /// the relay has read the `Report::Room`.
     fn resume(&mut self) {
         let mut active = self.active.lock();
         self.shared

@@ -1,8 +1,5 @@
-//! Turns Kafka's errors into failures for an operator, each with a searchable error code and, if possible, a fix. The
-//! Kafka sink and the commands that inspect a cluster use it. Every name in a suggested command is quoted for the shell.
-//!
-//! A failure is *poison* if the event can never be delivered, *fixable* if an operator must act, and *transient* if a
-//! retry may succeed.
+//! Turns Kafka's errors into failures for an operator, each with a searchable error code and, if
+//! possible, a fix. Every name in a suggested command is quoted for the shell.
 
 use std::borrow::Cow;
 
@@ -189,7 +186,7 @@ impl ErrorContext {
             Failure::new(class, format!("topic `{topic}` {verb_phrase}: {why}"))
                 .code(name(failed.code))
         };
-        // `lacks_key` holds if the event has no key, and the error code is one with which a compacted topic rejects that.
+        // Only a compacted topic's rejection of an event without a key has a known fix.
         if !failed.lacks_key() {
             return failure(failed.code.to_string());
         }

@@ -1,10 +1,12 @@
-//! Reads the cluster's `producer.id.expiration.ms`, after which a broker forgets a producer and no longer checks its sequence numbers.
-//! [`pipelining`](super::pipelining) uses it to decide when a partition may have several batches in flight.
+//! Reads the cluster's producer expiry, `producer.id.expiration.ms`, for
+//! [`pipelining`](super::pipelining).
 //!
-//! Every broker is asked, and the shortest expiry counts, including the one that the user has *stated* in `producer_expiry`. Nothing is
-//! assumed about a broker that denies the request or does not answer.
+//! Every broker is asked, and the shortest expiry counts, including one that the user has stated in
+//! the setting `producer_expiry`. Nothing is assumed about a broker that denies the request or does
+//! not answer.
 //!
-//! A sink repeats this on a thread and a client of its own, so that neither its start nor a delivery waits for the answers.
+//! The readings are repeated on a separate thread and client, so that neither the sink's start nor
+//! a delivery waits for them.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -21,14 +23,14 @@ use crate::primitives::backoff::BackoffPolicy;
 
 /// How often to check whether the sink still exists, and is connected to the cluster.
 const SINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often to read the expiry, so that a lowered one or a new ACL needs no restart.
+/// How often to read the producer expiry, so that a lowered one or a new ACL needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 /// A warning is logged if the expiry is still unknown after this many consecutive failures.
 const RETRIES_BEFORE_WARNING: u32 = 4;
 
-/// One broker's response to `DescribeConfigs`. Here, `TopicSettings` holds the broker's own settings.
+/// One broker's response to `DescribeConfigs`.
 type SettingsResponse = Result<TopicSettings, KafkaError>;
 
 /// Starts a thread that keeps the expiry in `shared` up to date, and ends once the sink is gone.
@@ -92,7 +94,7 @@ impl ExpiryReader {
         }
 
         let shared = self.sink.upgrade()?;
-        // This stores the cluster's ID in `shared.cluster`, from the metadata just received. Redpanda is recognized by its ID.
+        // Redpanda is recognized by the cluster's ID, which the metadata has just supplied.
         shared.identify_cluster(admin.client.inner());
         // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (see its `rm_stm.cc`).
         // It can therefore forget a producer at any time, whatever expiry is configured.
@@ -110,7 +112,6 @@ impl ExpiryReader {
 
     /// Passes the expiry to the sink. Returns the delay before the next reading.
     fn on_reading(&mut self, shared: &Shared, reading: &ExpiryReading) -> Duration {
-        // The sink keeps the shortest expiry that it has learned so far, and returns that. `Unpredictable` counts as the shortest.
         let known = shared.learn_producer_expiry(reading.shortest);
         if known == ProducerExpiry::Unknown && !self.has_logged_advice {
             self.has_logged_advice = true;
@@ -175,7 +176,6 @@ impl ExpiryReading {
                     ProducerExpiry::Unknown
                 }
             };
-            // Merging keeps the shorter expiry, and ignores an unknown one.
             shortest = shortest.merge(expiry);
         }
         Self { shortest, is_complete }

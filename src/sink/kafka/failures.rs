@@ -1,9 +1,9 @@
-//! Finds the cause of a producer's failed deliveries, for the Kafka sink. The sink first *purges* the producer, which makes librdkafka
-//! fail all remaining messages, so that the list of failures is complete.
+//! Finds the cause of a producer's failed deliveries. The producer must have been purged, so that
+//! the list of failures is complete.
 //!
-//! A broker rejects a batch as a whole. All its events fail with the same code, and those queued behind it are reported as
-//! purged. If a partition has exactly one rejected event, that event is therefore the cause: the *culprit*. If it has several,
-//! they are *suspects*, and the sink sends one event per lane at a time to find the culprit.
+//! All events of a rejected batch fail with the same code, and those queued behind it are reported
+//! as purged. If a partition has exactly one rejected event, that event is therefore the culprit.
+//! If it has several, they are suspects.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(super) struct FailedDelivery {
 }
 
 impl FailedDelivery {
-    /// Returns the index of the event's topic in the sink's list of topics. A lane encodes that index and the partition.
+    /// Returns the index of the event's topic in the sink's list of topics.
     pub(super) fn topic(&self) -> u32 {
         let (topic_index, _partition) = partition::topic_and_partition(self.lane);
         topic_index
@@ -67,7 +67,7 @@ pub(super) struct Diagnosis {
     pub(super) too_large: BTreeMap<u32, usize>,
     /// The topics that reject all writes, each with its error code.
     pub(super) closed_topics: BTreeMap<u32, Code>,
-    /// A failure that neither an event nor a topic is to blame for.
+    /// The code of a failure that neither an event nor a topic has caused.
     pub(super) unexplained: Option<Code>,
     /// The error codes for the sink to count in the metrics. Those of culprits are left out, because the relay counts an error
     /// itself when the sink reports an event as rejected.

@@ -1,13 +1,8 @@
 //! Decides whether the cluster is reachable, whether a partition hangs or is only slow, and when to replace the producer.
 //!
-//! A *lookup* requests a topic's metadata. A leader *serves* a partition when it acknowledges one of its events, and is *silent* while it
-//! neither acknowledges nor throttles anything. The relay *withdraws* the events in flight when it takes them back to park them.
+//! A leader *serves* a partition when it acknowledges one of its events.
 //!
-//! A broker rejects a batch as a whole, so each of its events is a *suspect*: it may have caused the rejection. *Isolation* is the search
-//! for the cause, during which each partition has only one event in flight.
-//!
-//! This module is pure: the time is an argument. The [monitor](super::monitor) and the [driver](super::driver) supply the
-//! observations. It has two small state machines:
+//! This module is pure: the time is an argument. It has two small state machines:
 //!
 //! ```text
 //! Reachability:  Reachable ── a lookup fails ──▶ Unreachable ── a broker answers ──▶ Reachable
@@ -97,7 +92,7 @@ enum Admission {
     Resuming,
 }
 
-/// The search for the rejected event of a batch, with one event in flight per partition.
+/// The progress of the search for a culprit among the suspects.
 #[derive(Clone, Copy, Debug)]
 struct Isolation {
     suspects: usize,
@@ -129,8 +124,8 @@ pub(super) struct ProducerHealth {
     brokers: BTreeMap<i32, BrokerActivity>,
     /// The reason for the pending request to replace the producers, if there is one.
     replacement: Option<Replacement>,
-    /// How many *unexplained* failures have occurred without an acknowledgement in between. These are failed deliveries that neither an
-    /// invalid event nor a topic has caused.
+    /// How many failures that no event or topic explains have occurred without an acknowledgement
+    /// in between.
     unexplained_failures: u32,
     /// The total of acknowledged events at the last unexplained failure.
     acked_at_failure: u64,
@@ -175,8 +170,8 @@ impl ProducerHealth {
         is_serving && age < self.pool_timeout().max(broker.max_queue_wait())
     }
 
-    /// Returns how long a partition may be stalled before [`Self::on_stall_in_pool`] requests a replacement. [`Self::is_queueing`] tolerates
-    /// at least the same wait. `sabotage::max_wait` lets tests shorten it, and is unlimited otherwise.
+    /// Returns how long a partition may be stalled before [`Self::on_stall_in_pool`] requests a
+    /// replacement. [`Self::is_queueing`] tolerates at least the same wait.
     fn pool_timeout(&self) -> Duration {
         PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
     }
@@ -328,8 +323,7 @@ impl ProducerHealth {
         self.admission == Admission::Open
     }
 
-    /// How the relay should send to new producers: one event at a time per partition, either throughout a search among suspects
-    /// (`OneByOne`), or only until the partition acknowledges (`SlowStart`).
+    /// Returns the pace for new producers, which is `OneByOne` during isolation.
     pub(super) fn pace(&self) -> Pace {
         if self.isolation.is_some() { Pace::OneByOne } else { Pace::SlowStart }
     }

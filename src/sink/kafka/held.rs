@@ -1,5 +1,5 @@
-//! Defines the record of an event that the Kafka sink has accepted, but not yet passed to librdkafka.
-//! [`pipelining`](super::pipelining) holds events back while their partition may not have another batch in flight.
+//! Defines the record of an event that [`pipelining`](super::pipelining) holds back from
+//! librdkafka.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ pub(super) struct HeldRecord {
 }
 
 impl HeldRecord {
-    /// Describes this event as a failed delivery. It was never transmitted, so the broker cannot have written it.
-    /// `record` has the event's ID within the sink and its size, and `code` is the error to report.
+    /// Describes this event as a failed delivery. It was never transmitted, so the broker cannot
+    /// have written it.
     pub(super) fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> FailedDelivery {
         let has_key = self.event.key.is_some();
         FailedDelivery {

@@ -1,5 +1,6 @@
-//! Identifies the Kafka cluster of a sink. Receipts store the identity for `pgoutbox verify`, which looks for delivered events
-//! in their topics. If it finds none, the identity shows whether the sink has moved to another cluster, or records were lost.
+//! Identifies the Kafka cluster of a sink, for receipts. If a delivered event is later missing from
+//! its topic, the identity shows whether the sink has moved to another cluster, or records were
+//! lost.
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;

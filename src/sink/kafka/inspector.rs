@@ -1,11 +1,4 @@
 //! Looks up topics for the Kafka sink's driver on a separate thread, because the brokers may answer slowly.
-//!
-//! A *lookup* requests a topic's metadata. A topic's *gate* says whether it accepts events, which it does only while
-//! `Open`. A new topic is `Unknown`, and one that went missing or rejects all writes is `Closed`. An idle topic is *retired*
-//! and not looked up. Its next event *reactivates* it, and its gate stays `Stale` until the next lookup. A partition is
-//! *stalled* if an acknowledgement is overdue, and *suspended* while it lacks a leader or replicas.
-//!
-//! [`Shared`] is the sink's state that its threads share, and creates the admin clients.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -32,7 +25,7 @@ const MAX_SEPARATE_REACTIVATIONS: usize = 16;
 /// The result of looking up one topic. The lookup may have created the topic.
 pub(super) struct LookupResult {
     pub(super) topic: Arc<Topic>,
-    /// The topic's gate, which says whether it accepts events, when the lookup began.
+    /// The topic's gate when the lookup began.
     pub(super) gate: Gate,
     /// Whether a partition was stalled when the lookup began.
     pub(super) was_stalled: bool,
@@ -179,7 +172,7 @@ impl LookupResult {
     }
 }
 
-/// Whether a broker has answered a [`probe`].
+/// Whether a broker has answered a [cluster probe](probe).
 pub(super) enum ProbeResult {
     Answered,
     /// `others_answered` is whether a broker then answered another client.
@@ -189,9 +182,10 @@ pub(super) enum ProbeResult {
     },
 }
 
-/// Tests whether the producer can reach any broker, by requesting the cluster's metadata on another thread. The calling thread
-/// is unparked afterwards. The request names no topic, so it creates none. With `test_new_client`, a failed request is repeated
-/// with a new client, whose success would show that only the producer is disconnected.
+/// Sends a cluster probe, to test whether the producer can reach any broker. It runs on another
+/// thread, and unparks the calling one afterwards. The request names no topic, so it creates none.
+/// With `test_new_client`, a failed request is repeated with a new client, whose success would show
+/// that only the producer is disconnected.
 pub(super) fn probe(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,

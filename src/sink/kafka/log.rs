@@ -3,8 +3,8 @@
 //! Reading creates no topic, joins no consumer group and commits no offset. Partitions are assigned directly, and each is
 //! read over a *span* of offsets that is fixed beforehand, so that records written meanwhile are ignored.
 //!
-//! This file reads only the parts of a record that identify its event. `sample` reads whole records, with their values: either
-//! the newest ones of each topic, or a single one by its offset.
+//! This file reads only the parts of a record that identify its event. `sample` reads whole
+//! records.
 
 mod sample;
 
@@ -42,7 +42,6 @@ const MAX_BATCH_RECORDS: usize = 1000;
 /// How many batches may be read ahead of the caller.
 const MAX_QUEUED_BATCHES: usize = 4;
 
-// `QuietContext` logs librdkafka's messages only at debug level.
 impl ConsumerContext for QuietContext {}
 
 /// A reader for the topics of one cluster, with the metadata that it fetched when it connected.
@@ -51,7 +50,6 @@ pub struct TopicLogs {
     properties: ClientConfig,
     /// The background task that renews the SASL OAUTHBEARER token, if the sink logs in with tokens.
     login: Option<Arc<LoginRenewal>>,
-    /// The bootstrap servers and the principal, for error messages and their fixes.
     error_context: ErrorContext,
     cluster: Option<ClusterIdentity>,
     /// How many partitions each topic has.

@@ -147,7 +147,7 @@ async fn watch_password_file(
     let mut last = property("sasl.password").cloned();
     loop {
         sleep(PASSWORD_CHECK_INTERVAL).await;
-        // The lookup uses this name only in its error messages, which are ignored here.
+        // This name appears only in error messages, which are ignored here.
         let config_section = "sasl";
         // A file that cannot be read is probably being replaced, so the current password stays in use.
         let Ok(password) = password::look_up_async(&source, config_section).await else { continue };

@@ -1,11 +1,12 @@
-//! Turns on our patch to librdkafka, with which a producer sends the batches of several partitions in one Produce request.
+//! Turns on our patch to librdkafka, which lets a producer send the batches of several partitions
+//! in one Produce request.
 //!
 //! librdkafka-patch/README.md explains the patch. Delivery reports are the same with and without it.
 
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
 
-/// Makes a producer merge its requests. It must not have been given an event yet.
+/// Makes a producer merge its requests. Call this before the producer is given an event.
 #[cfg(patched_librdkafka)]
 #[expect(unsafe_code, reason = "the patch is written in C")]
 pub(super) fn enable(producer: &Client<impl ClientContext>) {

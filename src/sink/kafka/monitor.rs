@@ -1,17 +1,7 @@
 //! Decides when the cluster, a topic or a partition accepts events, and reports why it does not.
 //!
-//! A *lookup* requests a topic's metadata. A topic accepts events only while its *gate* is `Open`, and even then a partition that is
-//! *suspended* accepts none. A *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes
-//! the relay ask again where the lane's events can go. To *block* a topic is to report to the relay why it cannot be written to.
-//!
-//! A lookup is *refused* if the broker answers with an error for the topic, for example because it is missing. A partition is *stalled*
-//! once an event has waited 10 s for its acknowledgement. A *retired* topic is not monitored until its next event.
-//!
-//! The sink's topics share a pool of librdkafka producers. To *replace* the producers is to purge their events in flight, which the
-//! relay then sends again, and to create new ones with fresh metadata and sequence numbers. The monitor only requests a replacement.
-//!
-//! The gate is `Unknown` for a new topic, `Stale` for a topic that was retired while healthy, and `Closed` for one that failed while open.
-//! A partition's leader is *silent* if it acknowledges nothing, although the metadata shows no fault.
+//! The [sink's root module](super#terms) defines the terms, and [`Gate`](super::tracker::Gate) the
+//! states in this table. The monitor only requests a replacement, and the driver carries it out.
 //!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
@@ -31,9 +21,12 @@
 //! Whenever a lane with events in flight stops accepting events, the producers are replaced too, so that the relay gets those events back.
 //! Whenever a lane accepts events again, it is announced, because the relay would otherwise leave its events queued.
 //!
-//! This module is pure: the time and the state of a topic are arguments. The [shell](super::monitor_shell) supplies them,
-//! and carries out the actions in order. It also periodically *samples* each partition's progress, to detect stalls. The
-//! state of the cluster and its brokers is in [`ProducerHealth`].
+//! The monitor does no I/O, and its decisions depend only on its arguments, which include the time
+//! and the state of a topic. It is not quite pure: adopting a partition count makes the topic's
+//! state read the clock, to record the time of the change for the status. The
+//! [shell](super::monitor_shell) supplies the inputs, and carries out the actions in order. It also
+//! periodically *samples* each partition's progress, to detect stalls. The state of the cluster and
+//! its brokers is in [`ProducerHealth`].
 //!
 //! The submodules implement the inputs of [`TopicMonitor`]:
 //!
@@ -66,23 +59,22 @@ use crate::sink::Report;
 pub(super) struct TopicMonitor {
     /// The state of the cluster and its brokers, and any pending request to replace the producers.
     pub(super) health: ProducerHealth,
-    /// The bootstrap servers and the principal, for error messages and their remediations.
     error_context: ErrorContext,
     /// How often a healthy topic is looked up, to notice added partitions.
     refresh_interval: Duration,
     /// The topics that are reported as blocked, and the sink if it is, each with the condition that ends the block.
     blocks: Blocks,
-    /// Whether the relay has reported a full memory window since progress was last sampled. The events of a silent leader then hold up all
-    /// others, so the producers are replaced after only the socket timeout, instead of the usual 60 s of silence.
+    /// Whether the relay has reported a full memory window since progress was last sampled. The
+    /// events of a silent leader then hold up all others, so the producers are replaced after only
+    /// the socket timeout.
     is_window_full: bool,
     /// Whether the last sample found a stalled partition that is not merely waiting behind other partitions of a busy leader.
     has_stall: bool,
     /// The topics that were retired since the current producers were created, by their index in the sink's list of topics. librdkafka
     /// keeps its state for them, so the producers are replaced once there are too many.
     retired_in_producers: BTreeSet<u32>,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event. It is subtracted from each topic's idle time, so that a
-    /// topic is not retired while a restart could still redeliver its events. A retired topic adopts a changed partition count, and a
-    /// redelivered event could then land in its key's new partition, behind a newer event.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event.
+    /// [`Self::retire_if_idle`] does not count this period as idle time.
     unconfirmed_age: Duration,
     actions: Vec<MonitorAction>,
 }

@@ -1,17 +1,9 @@
-//! Runs the [monitor](super::monitor), which decides whether the cluster and each topic accept events. This shell reads the clock and the
-//! shared state, requests metadata, and carries out the monitor's actions. No topic is locked while an action is carried out. It is called
-//! by the Kafka sink's [driver](super::driver), the thread that polls the producers.
+//! Runs the [monitor](super::monitor) in the [driver](super::driver)'s thread. This shell reads the
+//! clock and the shared state, requests metadata, and carries out the monitor's actions. No topic
+//! is locked while an action is carried out.
 //!
-//! A *lookup* requests a topic's metadata. A *round* looks up the topics that are due, one after another, on a background thread.
-//! A sink without topics to look up sends a *probe* for the cluster's metadata instead. An idle topic is *retired*: it is
-//! not monitored until its next event *activates* it again. A topic is *stalled* if an acknowledgement is overdue.
-//!
-//! A topic's *gate* says whether it accepts events. It is `Open` if it does, and `Stale` if the topic was retired while
-//! healthy and has not been looked up since. Its `tracker` holds the gate, the schedule of its lookups, and how long each partition has waited
-//! for an acknowledgement. Its `usage` says whether it is in use, idle, deleted or retired.
-//!
-//! The monitor can request a *replacement* of the producers. The driver then purges their events in flight, for all topics, returns those
-//! events to the relay, and creates new producers.
+//! A *lookup round* looks up the topics that are due, one after another, on a background thread. A
+//! sink without topics to look up sends a cluster probe instead.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -45,16 +37,16 @@ const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the progress of partitions is sampled.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the active topics are searched for due lookups. They are also searched at once when a topic is activated or a round ends.
+/// How often the active topics are searched for due lookups. They are also searched at once when a
+/// topic is activated or a lookup round ends.
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many healthy topics one round looks up at most. This keeps rounds short, because a new topic cannot be looked up, and so accepts no
-/// events, until the running round has ended.
+/// How many healthy topics one lookup round covers at most. This keeps rounds short, because a new
+/// topic cannot be looked up, and so accepts no events, until the running round has ended.
 const MAX_REFRESHES_PER_ROUND: usize = 8;
 
 /// Owns the monitor, and the timers and background requests that supply its inputs.
 pub(super) struct MonitorShell {
-    /// The state that the sink's threads share, including the topics and the mailbox for reports to the relay.
     shared: Arc<Shared>,
     monitor: TopicMonitor,
     /// The topics that are not retired, by their index in the sink's topic table.
@@ -64,9 +56,9 @@ pub(super) struct MonitorShell {
     next_retirement_check: Instant,
     /// When the progress of the partitions was last sampled.
     observed_at: Instant,
-    /// Receives the result of the running probe, if there is one.
+    /// Receives the result of the running cluster probe, if there is one.
     probe: Option<Receiver<ProbeResult>>,
-    /// Receives the answers of the running round of lookups, if there is one.
+    /// Receives the answers of the running lookup round, if there is one.
     answers: Option<Receiver<LookupResult>>,
     /// Receives the answers for retired topics that have events again. Those get rounds of their own, because a round with a
     /// failing topic can take many seconds.
@@ -74,8 +66,8 @@ pub(super) struct MonitorShell {
     /// The running round's answers about stalled topics, which are handled together when it ends. Handling one at once could cause a
     /// replacement. The other stalled topics would then have nothing in flight, and the causes of their stalls would go unreported.
     deferred_answers: Vec<LookupResult>,
-    /// Whether the pool has, or is about to have, more than one producer. The monitor needs this because a lookup refreshes the metadata and
-    /// tests the connection of only the first producer. The sink's driver sets it before each poll.
+    /// Whether the pool has, or is about to have, more than one producer. The driver sets it before
+    /// each poll, for [`ClientState::has_several_producers`].
     pub(super) has_several_producers: bool,
 }
 
@@ -119,7 +111,6 @@ impl MonitorShell {
         &mut self.monitor.health
     }
 
-    /// Returns whether the cluster is healthy, throttled or degraded, which decides whether the pool of producers may be resized.
     pub(super) fn cluster_state(&self) -> ClusterState {
         self.monitor.cluster_state(self.shared.mailbox.is_connected(), Instant::now())
     }
@@ -141,8 +132,6 @@ impl MonitorShell {
     /// Gives the monitor the brokers' throttle times and, once per `OBSERVATION_INTERVAL`, the progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
-        // During an outage, the relay may take back its events in flight in order to park them. The sink then refuses all events. This call
-        // makes it accept events again, if a broker has answered since then.
         self.monitor.resume_if_answered();
         self.read_throttle_times(now);
         if now >= self.observed_at + OBSERVATION_INTERVAL {
@@ -162,8 +151,6 @@ impl MonitorShell {
         }
         self.next_retirement_check = now + OBSERVATION_INTERVAL;
 
-        // The monitor subtracts the age of the relay's oldest unconfirmed event from each topic's idle time. A topic thus stays active for as
-        // long as a restart could redeliver its events.
         self.monitor.set_unconfirmed_age(*self.shared.unconfirmed_age.lock());
         let is_connected = self.shared.mailbox.is_connected();
         for topic in self.active_topics.values() {
@@ -181,7 +168,7 @@ impl MonitorShell {
         self.active_topics.len()
     }
 
-    /// Resets the count of retired topics behind [`Self::needs_new_producers`], because new producers have no state for them.
+    /// Records that new producers are in use, which have no state for retired topics.
     pub(super) fn on_producers_created(&mut self) {
         self.monitor.on_producers_created();
     }
@@ -193,8 +180,7 @@ impl MonitorShell {
         }
     }
 
-    /// Records that the relay's window is full. The events of a hanging broker then hold up all others, so the monitor requests a replacement
-    /// after a shorter timeout than usual.
+    /// Tells the monitor that the relay's window is full.
     pub(super) fn on_window_full(&mut self) {
         self.monitor.on_window_full();
     }
@@ -215,7 +201,6 @@ impl MonitorShell {
 
     /// Reports the whole sink to the relay as blocked by `failure`, until the condition `until` is met.
     pub(super) fn block_sink(&mut self, failure: Failure, until: Until) {
-        // `None` in place of a destination means the whole sink.
         self.monitor.block(None, failure, until);
         self.perform_actions();
     }
@@ -247,8 +232,9 @@ impl MonitorShell {
         self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
     }
 
-    /// Starts one round for the reactivated (`Stale`) topics, and one for all other topics that are due. Either is skipped while the previous
-    /// round of its kind is running. Returns the time until the next lookup is due.
+    /// Starts one lookup round for the reactivated (`Stale`) topics, and one for all other topics
+    /// that are due. Either is skipped while the previous round of its kind is running. Returns the
+    /// time until the next lookup is due.
     fn start_lookups(&mut self, producers: &Producers, now: Instant) -> Duration {
         let is_connected = self.shared.mailbox.is_connected();
         // Never wait for longer than the interval between lookups of a topic with a problem.
@@ -266,7 +252,7 @@ impl MonitorShell {
             } else if state.tracker.gate == Gate::Open && !state.has_problem(now) {
                 refreshes.push((state.tracker.last_lookup(), Arc::clone(topic)));
             } else {
-                // The topic accepts no events, has a stalled or unavailable partition, or has recently had an event that was too large.
+                // The topic is not open, or has a problem.
                 due.push(Arc::clone(topic));
             }
         }
@@ -297,8 +283,8 @@ impl MonitorShell {
         if due.is_empty() {
             return None;
         }
-        // Once lookups have failed for 10 s, each failed request is repeated with a new client. If that gets an answer, the cluster is up, and
-        // only the producer is disconnected.
+        // Once the cluster counts as unreachable, each failed request is repeated with a new
+        // client. If that gets an answer, the cluster is up, and only the producer is disconnected.
         let cross_check_with_new_client = self.monitor.health.is_unreachable(now);
         match spawn_lookups(&self.shared, &producers.first, due, cross_check_with_new_client) {
             Ok(answers) => Some(answers),
@@ -312,7 +298,8 @@ impl MonitorShell {
         }
     }
 
-    /// Starts a probe if the cluster is unavailable and no topic is active. No lookup would then show that the brokers are back.
+    /// Starts a cluster probe if the cluster is unavailable and no topic is active. No lookup would
+    /// then show that the brokers are back.
     fn probe_if_needed(&mut self, producers: &Producers, now: Instant) {
         let is_idle = self.probe.is_none() && self.active_topics.is_empty();
         if is_idle && self.monitor.needs_probe(self.shared.mailbox.is_connected(), now) {
@@ -328,12 +315,9 @@ impl MonitorShell {
         match receiver.try_recv() {
             Err(TryRecvError::Empty) => return,
             Ok(ProbeResult::Answered) => self.monitor.on_broker_answered(now),
-            // `others_answered` says whether a broker answered the cross-check with a new client.
             Ok(ProbeResult::Failed { code, others_answered }) if self.active_topics.is_empty() => {
-                // A probe is always sent through the first producer.
+                // A cluster probe is always sent through the first producer.
                 let failed = FailedLookup { code, used_producer: true, others_answered };
-                // A sink that has never had a topic reports no failure, because it may belong to a standby instance of the relay,
-                // which does not read reports.
                 let has_used_topics = !self.shared.topics().list.is_empty();
                 let client = self.client_state(producers);
                 self.monitor.on_probe_failed(failed, has_used_topics, &client, now);
@@ -379,9 +363,6 @@ impl MonitorShell {
 
     /// Gives the result of one lookup to the monitor, and carries out the resulting actions.
     fn handle_lookup_result(&mut self, answer: LookupResult, producers: &Producers) {
-        // `gate` and `was_stalled` describe the topic when the lookup began, and `found` is its metadata or an error code.
-        // `used_producer` says whether the lookup shared the connection of the deliveries, and `others_answered` whether a broker answered
-        // the cross-check with a new client. `settings` is the topic's configuration on the broker, if the lookup has read it.
         let LookupResult {
             topic,
             gate,
@@ -395,8 +376,9 @@ impl MonitorShell {
         let now = Instant::now();
         match found {
             Ok(found) => {
-                // If this answer ends an outage, the monitor asks for the outage's duration to be subtracted from each partition's wait for
-                // an acknowledgement. Do that before `on_topic_answer`, which would otherwise mistake those waits for stalls.
+                // If this answer ends an outage, the outage must be deducted from each partition's
+                // wait before `on_topic_answer`, which would otherwise mistake those waits for
+                // stalls.
                 self.monitor.on_broker_answered(now);
                 self.perform_actions();
 
@@ -436,7 +418,6 @@ impl MonitorShell {
                     self.announce(topic, announcements);
                 }
                 MonitorAction::DeductOutage(outage) => {
-                    // The time of a cluster outage must not count towards any partition's stall.
                     let now = Instant::now();
                     for topic in self.active_topics.values() {
                         topic.lock().tracker.deduct_outage(outage, now);

@@ -5,16 +5,17 @@
 //! first batch fails, the second is written anyway, and librdkafka reports both as delivered. The first delivery is only *inferred*, so
 //! its reports have no offset. Two rules prevent the damage:
 //!
-//! 1. A record is *old* if its timestamp is so far back that the broker might soon forget the producer. While a partition's records are old,
-//!    its events are *held* here, and released to the client one batch at a time. The age limit is a quarter of the cluster's expiration
-//!    time, its [`ProducerExpiry`], and at most 30 minutes. If the expiry is unknown, very short or unpredictable, every record counts as old.
+//! 1. A record is *old* if its timestamp is so far back that the broker might soon forget the
+//!    producer. While a partition's records are old, its events are held back here, and released to
+//!    the client one batch at a time. [`ProducerExpiry`] derives the age limit. If the expiry is
+//!    unknown, very short or unpredictable, every record counts as old.
 //! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
 //!    also covers a broker that forgets a producer for another reason. If the next real offset suggests that a batch was indeed lost, the
 //!    expiry becomes `Unpredictable`, so that rule 1 applies to every record from then on.
 //!
-//! The sink's `submission` module, which hands events to the producers, applies rule 1, and their delivery callback applies rule 2. The
-//! submodule `expiry` derives the age limits. The *client* is librdkafka. This module does no I/O and reads no clock. All times are in
-//! milliseconds since 1970, like the timestamps of records.
+//! The sink's `submission` module, which hands events to the producers, applies rule 1, and their
+//! delivery callback applies rule 2. The *client* is librdkafka. This module does no I/O and reads
+//! no clock. All times are in milliseconds since 1970, like the timestamps of records.
 
 mod expiry;
 
@@ -67,7 +68,8 @@ pub enum ReportVerdict {
     BehindUndelivered,
 }
 
-/// The events of one set of producers that are held or in flight. `E` is what the caller needs to send a held event.
+/// The events of one set of producers that are held back or in flight. `E` is what the caller needs
+/// to send one that was held back.
 #[derive(Debug)]
 pub struct PartitionPipelines<E> {
     partitions: HashMap<Lane, PartitionPipeline<E>>,
@@ -232,8 +234,9 @@ impl<E> PartitionPipelines<E> {
         ReportVerdict::Delivered
     }
 
-    /// Whether a partition may have several batches in flight although its last delivered record is *stale*: older than half of the expiry, or
-    /// than an hour. That happens in a long outage. The broker may soon forget the producer, so the caller must replace the producers.
+    /// Whether a partition may have several batches in flight although its last delivered record is
+    /// [stale](ProducerExpiry::is_stale). That happens in a long outage. The broker may soon forget
+    /// the producer, so the caller must replace the producers.
     pub fn has_stale_batches(&self, now_ms: i64) -> bool {
         // Tests inject the fault to disable rule 1, including this safeguard.
         if sabotage::active(Fault::PipelineOldRecords) {

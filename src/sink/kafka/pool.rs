@@ -12,17 +12,17 @@
 //!     └───── Replace ─────┘   └─────── Abandon ─────┴── Switch ───┘
 //! ```
 //!
-//! A *replacement* purges the events in flight, and can interrupt any phase. A *resize* connects new producers, waits
-//! until the old ones have nothing in flight (the *drain*), and then switches. Independently of its phase, the pool is
-//! *open* while it accepts events, and otherwise *closed*.
+//! A replacement can interrupt any phase. In a resize, the *drain* is the wait until the old
+//! producers have nothing in flight. Independently of its phase, the pool is *open* while it
+//! accepts events, and otherwise *closed*.
 //!
-//! A broker accepts any first sequence number from a new producer, so a second batch could overtake a rejected first one. The relay's
-//! *slow start* prevents that: it sends only one event per partition until that one is acknowledged. `Report::Reset` restarts the slow
-//! start, but it does so for all partitions, and makes the relay send every unacknowledged event again. A partition therefore changes its
-//! producer only together with all others, and with nothing in flight.
+//! A new producer needs [`Pace::SlowStart`] to keep a partition's order. `Report::Reset` restarts
+//! the slow start, but it does so for all partitions, and makes the relay send every unacknowledged
+//! event again. A partition therefore changes its producer only together with all others, and with
+//! nothing in flight.
 //!
-//! The sink's reports wait in a *mailbox* until the relay takes them. A pool that reopens accepts events only once the relay has taken
-//! the report that says so. A relay that had not yet seen a reset would send new events ahead of those that it must send again.
+//! A pool that reopens accepts events only once the relay has taken the report that says so from
+//! the [mailbox](crate::sink::mailbox).
 //!
 //! This module reads no clock. The sink's [driver](super::driver) supplies the observations and carries out the actions.
 
@@ -50,13 +50,14 @@ const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
 const SILENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The poll interval while nothing is in flight.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The brokers count as *silent* once they have acknowledged nothing for longer than the measured latency. For this purpose, the latency
-/// is clamped between these two values.
+/// The brokers all count as silent once they have acknowledged nothing for longer than the measured
+/// latency. For this purpose, the latency is clamped between these two values.
 const MIN_SILENCE: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(3);
-/// How long a drain may take while acknowledgements keep arriving. It is abandoned sooner if the brokers are silent.
-/// Without merged requests, a drain needs one request per partition with events in flight. With five at a time and 500 ms per write,
-/// 128 partitions take 13 s.
+/// How long a drain may take while acknowledgements keep arriving. It is abandoned sooner if the
+/// brokers are silent. Without merged requests, a drain needs one request per partition with events
+/// in flight. For example, 128 partitions take 13 s at five concurrent requests and 500 ms per
+/// write.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request from the relay to the driver.
@@ -79,13 +80,13 @@ pub(super) struct Observation {
     pub(super) accepts_events: bool,
     /// Whether the cluster is healthy, throttled or degraded, which decides whether the pool may be resized.
     pub(super) cluster: ClusterState,
-    /// How the relay sends. It is normally `SlowStart`. After a batch was rejected, it is `OneByOne`: each partition has a single event in
-    /// flight, so that the next rejection identifies the event at fault.
+    /// How the relay sends. It is `OneByOne` during isolation.
     pub(super) pace: Pace,
     /// The number of topics that are in use.
     pub(super) active_topics: usize,
-    /// Whether working producers should be exchanged for new ones, either because the cluster has turned out to need other properties, or to
-    /// free librdkafka's state for topics that are no longer used. That is done as a resize to the same size, so it duplicates no event.
+    /// Whether working producers should be exchanged for new ones, either because the cluster has
+    /// turned out to need other properties, or to free librdkafka's state for topics that are no
+    /// longer used. Such a *renewal* is a resize to the same size, so it duplicates no event.
     pub(super) needs_renewal: bool,
     /// Whether [`Action::Connect`] has succeeded, or `None` if there is no result yet.
     pub(super) has_connected: Option<bool>,
@@ -127,8 +128,8 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Pool {
     phase: Phase,
-    /// The sequence number of the report that the relay must take from the sink's mailbox before it may send. Reports are
-    /// numbered from 1. It is `None` while the pool is closed.
+    /// The sequence number of the report that the relay must take from the sink's mailbox before it
+    /// may send. It is `None` while the pool is closed.
     opening_report: Option<u64>,
     /// The pending commands, with at most one of each kind.
     commands: Vec<Command>,

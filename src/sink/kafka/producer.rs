@@ -1,11 +1,11 @@
 //! Creates and polls one librdkafka producer, and implements its callbacks.
 //!
-//! The callbacks run in the thread of the sink's driver while it polls. They collect their results in [`Deliveries`],
-//! which all producers of a pool share. After any failed delivery, the producers get no more events, and the driver replaces them.
-//! It first *purges* them, which fails their remaining events so that the relay sends those again.
+//! The callbacks run in the thread of the sink's driver while it polls. They collect their results
+//! in [`Deliveries`], which all producers of a pool share. After any failed delivery, the producers
+//! get no more events, and the driver replaces them.
 //!
-//! librdkafka can report success for a batch merely because a later one was written, although the earlier batch may be lost. Such a report
-//! has no offset. An event therefore counts as acknowledged only if the `pipelining` module, which detects this, trusts its report.
+//! A successful delivery report counts as an acknowledgement only if `pipelining` trusts it,
+//! because librdkafka may merely have inferred it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +41,6 @@ pub(super) type Producer = BaseProducer<Callbacks>;
 
 /// The context of one producer, which receives its delivery reports, errors, logs and statistics.
 pub(super) struct Callbacks {
-    /// The state that the sink's threads share, such as its topics and the relay's mailbox.
     shared: Arc<Shared>,
     deliveries: Arc<Deliveries>,
     /// Receives the latest token or password. It is `None` if the credentials do not rotate.
@@ -202,9 +201,6 @@ impl ProducerContext for Callbacks {
         };
 
         topic.lock().on_acknowledged(partition as usize, offset);
-        // After a broker has rejected a batch, its events are *suspects*, and are retried one at a time to find the one at fault. This
-        // event was accepted, so it is no longer a suspect. The lane's earlier suspects are forgotten too: a lane is sent in order, so the
-        // relay is no longer retrying them.
         failures::clear_suspects_up_to(&mut self.shared.suspects.lock(), id, lane);
 
         let outcome = match u64::try_from(offset) {

@@ -1,12 +1,7 @@
 //! Creates, connects, polls and closes the producers of a Kafka sink's pool.
 //!
-//! The sink's driver always replaces them together, so they share one record of deliveries. To *purge* a producer is to
-//! fail all its unacknowledged events. An event is *held* if it waits outside librdkafka until its partition's previous
-//! batch is acknowledged. That keeps the order when the broker may have forgotten the producer's sequence numbers. A *drain* waits briefly
-//! for the events in flight before a purge.
-//!
-//! The `submission` module adds the methods that send and hold events. Of those, `release_held` gives librdkafka the held events that may go
-//! now, and `purge_held` fails all held events.
+//! The producers are always replaced together, so they share one record of deliveries. The
+//! `submission` module adds the methods that send events and hold them back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,11 +22,11 @@ use crate::sink::{Lane, Pace};
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a drain waits for working producers: without any progress, and in total.
+/// How long [`Producers::drain`] waits for working producers: without any progress, and in total.
 const DRAIN_PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a drain waits for producers that have had a fatal error: without any progress, and in total.
+/// The same limits for producers that have had a fatal error.
 const FATAL_DRAIN_PROGRESS_TIMEOUT: Duration = Duration::from_millis(100);
 const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,7 +37,6 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_MERGED_REQUEST_BYTES: usize = 1_000_000;
 
 pub(super) struct Producers {
-    /// The state that the whole sink shares, such as its client properties and its known topics.
     shared: Arc<Shared>,
     /// The first producer, which the monitor also uses to request the metadata of topics.
     pub(super) first: Arc<Producer>,
@@ -58,8 +52,7 @@ pub(super) struct Producers {
 }
 
 impl Producers {
-    /// Creates `count` producers, with a batch size that every known topic accepts. With `Pace::OneByOne`, each batch holds a
-    /// single event, so that a rejection identifies the event at fault.
+    /// Creates `count` producers, with a batch size that every known topic accepts.
     pub(super) fn new(shared: &Arc<Shared>, count: usize, pace: Pace) -> Result<Self, Failure> {
         Self::with_batch_size(
             shared,
@@ -76,7 +69,6 @@ impl Producers {
         batch_size: u32,
     ) -> Result<Self, Failure> {
         let deliveries = Arc::default();
-        // `cluster` is `None` until a broker has reported the cluster's ID. `for_cluster` adapts the properties if it is Redpanda.
         let cluster = shared.cluster.get();
         let properties = properties::for_cluster(&shared.producer_properties, cluster);
         let properties = properties::with_batching(&properties, pace, batch_size);
@@ -99,14 +91,13 @@ impl Producers {
     /// Creates `count` producers for a resize of the pool, and blocks until each has reached every leader that the sink writes to. Returns
     /// `None` if one of them cannot, so that the old producers stay in use.
     pub(super) fn connect(shared: &Arc<Shared>, count: usize, batch_size: u32) -> Option<Self> {
-        // `SlowStart` is the normal pace, with full batches. The pool is never resized while events are sent one by one.
+        // The pool is never resized during isolation, so the pace is the normal one.
         let producers = Self::with_batch_size(shared, count, Pace::SlowStart, batch_size).ok()?;
 
         // Only a request for one of its partitions makes the client connect to a leader, so pick one partition per leader.
         let mut partition_by_leader = BTreeMap::new();
         for topic in &shared.topics().list {
             let state = topic.lock();
-            // These are the leaders' broker IDs from the topic's latest metadata.
             for (partition, leader) in &state.tracker.leaders {
                 let has_leader = *leader >= 0;
                 if has_leader && u32::try_from(*partition).is_ok_and(|id| state.accepts_events(id))
@@ -164,12 +155,11 @@ impl Producers {
         self.iter().find_map(|it| it.client().fatal_error())
     }
 
-    /// Runs the callbacks, reports the acknowledged events, and sends the held events that waited for them. Returns the lane
-    /// of each acknowledged event.
+    /// Runs the callbacks, reports the acknowledged events, and sends the events that were held
+    /// back for them. Returns the lane of each acknowledged event.
     pub(super) fn poll(&self) -> Vec<Lane> {
         self.iter().for_each(producer::poll);
-        // Whether events must be held depends on how soon brokers forget a producer. The sink knows that from their settings, and these
-        // producers' delivery reports may suggest that it is sooner. This updates both the sink and the producers to the shorter time.
+        // The delivery reports may suggest a shorter producer expiry than the brokers' settings do.
         self.synchronize_expiry(&self.shared);
         let acknowledged = self.deliveries.report(&self.shared);
         self.release_held();
@@ -208,7 +198,8 @@ impl Producers {
         self.purge();
     }
 
-    /// Fails all held, queued and in-flight events, and waits for their delivery reports.
+    /// Fails all events that are held back, queued or in flight, and waits for their delivery
+    /// reports.
     fn purge(&self) {
         self.purge_held();
         for producer in self.iter() {

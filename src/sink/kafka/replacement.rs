@@ -4,9 +4,8 @@
 //! could be written in its place, out of order. So the producers are purged and never used again. Only then does the driver send
 //! `Report::Reset`, which makes the relay retry its unsettled events, in order.
 //!
-//! A [`Diagnosis`] sorts the failures by cause. A *culprit* is an event that the broker rejected individually. *Suspects*
-//! are the events of a batch that was rejected as a whole. They are retried one at a time, to find the culprit. A *closed* topic rejects all
-//! writes, and gets no events for a while, which its *gate* records. Any other failure is *unexplained*.
+//! A [`Diagnosis`] sorts the failures by cause. A failure is *unexplained* if neither an event nor
+//! a topic has caused it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,9 +55,7 @@ const MIN_ESTIMATED_LIMIT_BYTES: u32 = 1024;
 
 /// Closes the producers for one replacement. It borrows the parts of the driver's state that this updates.
 pub(super) struct Replacer<'a> {
-    /// The state that the sink's threads share, including its topics and metrics.
     pub(super) shared: &'a Shared,
-    /// Tracks whether the cluster and each topic accept events.
     pub(super) monitor: &'a mut MonitorShell,
 }
 
@@ -111,8 +108,8 @@ impl Replacer<'_> {
         if is_backpressure && diagnosis.unexplained.is_none() {
             return (reports, THROTTLE_BACKOFF);
         }
-        // Back off only if something has gone wrong without a known cause. Nothing has gone wrong with the producers if the sink has chosen
-        // to replace them (`Planned`), for example to lower the batch size, or if the relay has taken its events back to park them (`Withdrawn`).
+        // Back off only if something has gone wrong without a known cause. Nothing has gone wrong
+        // with the producers in a `Planned` or `Withdrawn` replacement.
         let is_explained = !diagnosis.culprits.is_empty()
             || !diagnosis.suspects.is_empty()
             || !diagnosis.closed_topics.is_empty()
@@ -171,7 +168,6 @@ impl Replacer<'_> {
             let size_settings = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
             state.size_limit.update_settings(size_settings);
-            // `lowest` is the smaller of the topic's `max.message.bytes` and `segment.bytes`, or `None` if the former could not be read.
             if size_settings.lowest().is_none() && *rejected_batch_bytes > 0 {
                 // The limit is unknown, so estimate it at half of the rejected batch. The next producers use that as their batch size, and each
                 // further rejection halves it again. The rejected bytes can be those of several batches that were in flight together,
@@ -203,8 +199,8 @@ impl Replacer<'_> {
         }
     }
 
-    /// Closes the topics that reject all writes, and records the events of rejected batches as suspects. Returns a rejection for
-    /// each *culprit*, which is an event that the broker rejected individually.
+    /// Closes the topics that reject all writes, and records the events of rejected batches as
+    /// suspects. Returns a rejection for each culprit.
     fn apply_diagnosis(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
         let topics = self.shared.topics();
         for (index, code) in &diagnosis.closed_topics {
@@ -253,12 +249,10 @@ impl Replacer<'_> {
     /// the failure has an error `code`, and has repeated or needs an operator, the sink is reported as blocked until its next
     /// acknowledgement.
     fn record_unexplained_failure(&mut self, code: Option<Code>) -> Duration {
-        // `acked` is the total of acknowledged events. If it has grown since the previous failure, the sink has worked in between, so the
-        // count of earlier failures starts again at 0. `Until::Acked` likewise ends the block once the total grows.
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {
-            // Prefer a recent connection or authentication error, because it names the cause. Otherwise build a failure from the code.
+            // Prefer a recent connection or authentication error, because it names the cause.
             let failure = self.shared.client_failure();
             let failure = failure.unwrap_or_else(|| {
                 self.shared.error_context.client_failure(code, &code.to_string())

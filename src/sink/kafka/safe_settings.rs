@@ -1,7 +1,8 @@
 //! Chooses extra settings for a topic that the relay creates, where the brokers' defaults would fail `pgoutbox check`.
 //!
-//! The topic must accept the largest event, and with three or more replicas, two of them must acknowledge a write.
-//! A setting in `create_topics.config` always wins, and a broker default that is already safe is left alone.
+//! The topic must accept the largest event. If it has three or more replicas, two of them must
+//! acknowledge a write. A setting in `create_topics.config` always wins, and a broker default that
+//! is already safe is left alone.
 
 use super::settings::{TopicSettings, number};
 use super::size_settings::{MAX_MESSAGE_BYTES, required_size_limit};
@@ -18,7 +19,6 @@ pub(super) fn additions(
 ) -> TopicSettings {
     let mut added = TopicSettings::new();
 
-    // The needed limit is `max_event_size` plus a margin. `number` parses a setting, and gives `None` if it is absent.
     // The brokers' `message.max.bytes` is the default for a topic's `max.message.bytes`.
     let needed_bytes = required_size_limit(max_event_size);
     let default_bytes: Option<usize> = number(broker_settings, "message.max.bytes");

@@ -38,12 +38,10 @@ pub(super) struct Shared {
     pub(super) client_properties: ClientConfig,
     /// The common properties, plus those that producers need for the delivery guarantees.
     pub(super) producer_properties: ClientConfig,
-    /// Builds failures whose messages and fixes name this sink's brokers and user.
     pub(super) error_context: ErrorContext,
     /// The identity of the cluster, from the first broker that answered. It is set before any topic accepts events.
     pub(super) cluster: OnceLock<ClusterIdentity>,
-    /// How long the brokers remember an idempotent producer's ID. A broker that has forgotten it no longer enforces the order of batches, so
-    /// this decides whether a partition may have several batches in flight (*pipelining*).
+    /// The shortest producer expiry that the sink has learned.
     pub(super) producer_expiry: Mutex<ProducerExpiry>,
     /// Renews the clients' credentials, if they rotate.
     pub(super) login: Option<LoginRenewal>,
@@ -55,21 +53,19 @@ pub(super) struct Shared {
     pub(super) is_compressed: bool,
     /// Whether the producers [merge their requests](super::merging).
     pub(super) merges_requests: bool,
-    /// Carries the sink's reports and its connection state to the relay.
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,
     /// The runtime on which the blocking methods of admin clients await their requests.
     pub(super) runtime: Handle,
     /// Every topic that the sink has used. The table is copied on write, so readers hold the lock only to clone the `Arc`.
     pub(super) topics: Mutex<Arc<Topics>>,
-    /// The events of rejected batches. They are retried one at a time, to find those that caused the rejection.
     pub(super) suspects: Mutex<Suspects>,
     /// The throttle times that brokers have reported, which the sink's monitor collects.
     pub(super) throttle_times: Mutex<ThrottleTimes>,
     /// Whether a broker has recently throttled the sink.
     pub(super) is_throttled: AtomicBool,
-    /// An upper bound on how long ago the relay read its oldest unconfirmed event. The sink's monitor subtracts it from each topic's idle time,
-    /// so that it keeps monitoring a topic for as long as a restart could redeliver that topic's events.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. That period does
+    /// not count as a topic's idle time.
     pub(super) unconfirmed_age: Mutex<Duration>,
     /// The most relevant recent connection or authentication error, with the time at which it was reported.
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
@@ -107,8 +103,8 @@ impl Shared {
         Arc::make_mut(&mut self.topics.lock()).add(name)
     }
 
-    /// Merges a newly `learned` value into `producer_expiry`, and returns the result. The value under which brokers forget a producer sooner
-    /// wins, and any value replaces an unknown one.
+    /// [Merges](ProducerExpiry::merge) a newly `learned` value into `producer_expiry`, and returns
+    /// the result.
     pub(super) fn learn_producer_expiry(&self, learned: ProducerExpiry) -> ProducerExpiry {
         let mut known = self.producer_expiry.lock();
         let merged = known.merge(learned);

@@ -5,8 +5,9 @@
 //! can check the size. After it has rejected an event, others of at least that size are delayed briefly, so that they do
 //! not each cause a replacement.
 //!
-//! Azure Event Hubs also limits the size of a request, and never answers one that exceeds the limit. The partition then
-//! *stalls*: its acknowledgement becomes overdue. An event is called *large* if its request may exceed that limit.
+//! Azure Event Hubs also limits the size of a request, and never answers one that exceeds the
+//! limit. The partition then stalls. An event is called *large* if its request may exceed that
+//! limit.
 //!
 //! Each topic has a [`SizeLimit`], which the sink consults before it sends an event. All sizes are in bytes, and the
 //! caller supplies the time.

@@ -1,11 +1,8 @@
 //! Starts a Kafka sink: connects its first producer, registers the topics that routes name, and spawns its driver thread.
 //!
-//! A *dry run*, which `pgoutbox check` uses, creates nothing on the brokers, and verifies those topics before it returns.
-//! A normal start does not wait for the topics, so that a missing one does not stop the others. The driver thread, which
-//! manages the producers and refreshes the metadata, finds or creates them in the background.
-//!
-//! New producers use `Pace::SlowStart`: each partition has one event in flight until its first acknowledgement. A broker
-//! accepts any first sequence number from a new producer, so a second batch could otherwise overtake a rejected first one.
+//! A test start (`is_dry_run`) creates nothing on the brokers, and verifies those topics before it
+//! returns. A normal start does not wait for the topics, so that a missing one does not stop the
+//! others. The driver finds or creates them in the background.
 
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
@@ -63,16 +60,17 @@ pub struct KafkaStartOptions<'a> {
     pub max_event_size: usize,
     /// The topics that routes name without placeholders.
     pub topics: &'a [String],
-    /// Whether this is a dry run. It tolerates a missing topic if the relay or the brokers would create it.
+    /// Whether this is a test start. It tolerates a missing topic if the relay or the brokers would
+    /// create it.
     pub is_dry_run: bool,
     pub broker_wait: BrokerWait,
-    /// Carries the sink's reports, such as acknowledgements, to the relay.
     pub mailbox: Mailbox,
     pub metrics: SinkMetrics,
 }
 
 impl KafkaSink {
-    /// Connects to the brokers, and starts the driver thread. This takes at most about 10 s, or 20 s in a dry run.
+    /// Connects to the brokers, and starts the driver thread. The wait is bounded by
+    /// `CONNECT_TIMEOUT`, and in a test start also by the timeouts for the topics.
     ///
     /// # Errors
     ///
@@ -80,14 +78,13 @@ impl KafkaSink {
     /// |---|---|
     /// | `Configuration` | A property is invalid |
     /// | `Fixable` | With [`BrokerWait::Required`], authentication or the TLS handshake has failed |
-    /// | `Fixable` | In a dry run, a named topic is missing, or the user may not use or create it |
+    /// | `Fixable` | In a test start, a named topic is missing, or the user may not use or create it |
     /// | `Transient` | With [`BrokerWait::Required`], no broker has answered |
     pub async fn start(options: KafkaStartOptions<'_>) -> Result<Self, Failure> {
         // If the relay creates topics, the brokers must not create them first with their own defaults.
         let disable_auto_creation = options.is_dry_run || options.config.create_topics.is_some();
         let client_properties =
             properties::client(options.config, options.client_id, disable_auto_creation);
-        // The sink shares this state with its background threads and the producers' callbacks.
         let shared = Arc::new(Shared {
             name: options.name.to_owned(),
             producer_properties: properties::producer(
@@ -96,11 +93,8 @@ impl KafkaSink {
                 options.max_event_size,
             ),
             error_context: ErrorContext::of(options.config),
-            // The cluster's identity is set when the first broker answers.
             cluster: OnceLock::new(),
-            // How long the brokers remember a producer ID is unknown until `expiry_reader`, below, finds out.
             producer_expiry: Mutex::default(),
-            // This renews the credentials in the background, if they rotate.
             login: LoginRenewal::start(options.config, options.name),
             create_topics: options.config.create_topics.clone(),
             max_event_size: options.max_event_size,
@@ -111,14 +105,10 @@ impl KafkaSink {
             metrics: options.metrics,
             runtime: Handle::current(),
             topics: Mutex::default(),
-            // This will hold the events of rejected batches, which are retried one at a time to find the one at fault.
             suspects: Mutex::default(),
             throttle_times: Mutex::default(),
             is_throttled: AtomicBool::new(false),
-            // The relay will store the age of its oldest unconfirmed event here. The sink stops monitoring idle topics, but keeps
-            // those that were used within this time, because a restart would send their events again.
             unconfirmed_age: Mutex::default(),
-            // This will hold a recent connection or authentication error, as reported by librdkafka.
             client_failure: Mutex::default(),
         });
 
@@ -136,14 +126,11 @@ impl KafkaSink {
         let thread_failure =
             |error: io::Error| Failure::transient("cannot start a thread").cause(error);
         if !is_dry_run {
-            // Find out in the background how long the brokers remember an idempotent producer's ID. They enforce the order
-            // of its batches only for that long, so this decides whether a partition may have several in flight.
             expiry_reader::spawn(&shared, options.config.producer_expiry)
                 .map_err(thread_failure)?;
         }
 
         let (exit_sender, driver_exit) = oneshot::channel();
-        // `Pool` only decides how the producers are used and resized. `ActivePool` pairs it with the actual producers.
         let mut pool =
             Pool::new(options.config.max_producers, Instant::now()).with_min_size(producers.size());
         pool.set_merged_request_bytes(producers.merged_request_bytes());
@@ -161,11 +148,8 @@ impl KafkaSink {
         Ok(Self {
             shared,
             active,
-            // This is a cached copy of `shared.topics`, which is refreshed when an event names a topic that it lacks.
             topics: Arc::default(),
             driver,
-            // When the sink rejects an event without sending it, it stores the number of that mailbox report here. It accepts no further
-            // event until the relay has read the report, because a later event of the same key must not be sent.
             // Reports are numbered from 1, so 0 means that there is nothing to wait for.
             rejection_report: 0,
             driver_exit,
@@ -173,7 +157,8 @@ impl KafkaSink {
     }
 }
 
-/// Creates the first producers, and registers the `topics`. A dry run creates only one producer, and verifies the topics.
+/// Creates the first producers, and registers the `topics`. A test start creates only one producer,
+/// and verifies the topics.
 fn connect(
     shared: &Arc<Shared>,
     topics: &[String],
@@ -196,7 +181,8 @@ fn connect(
         return Ok(producers);
     }
 
-    // The rest is the dry run. It asks whether the brokers create topics automatically only if a topic is missing.
+    // The rest runs only in a test start. It asks whether the brokers create topics automatically
+    // only if a topic is missing.
     let brokers_auto_create = LazyCell::new(|| {
         let creates_topics =
             |admin: Admin| admin.metadata().is_ok_and(|metadata| admin.creates_topics(&metadata));

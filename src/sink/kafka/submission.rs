@@ -1,16 +1,10 @@
 //! Gives events to the producers, either at once or in single batches, as [`pipelining`](super::pipelining) decides.
 //!
-//! Kafka forgets an idempotent producer's ID once the timestamp of its last record is older than the *producer expiry*
-//! (`producer.id.expiration.ms`), and then no longer enforces the order of its batches. A backlog of old events can
-//! cause that. While a partition is at risk, its events are *held* outside librdkafka, and *released* one batch at a
-//! time. This is unrelated to the holding of events before they are parked.
-//!
 //! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it has it. To get exactly one batch, the
 //! driver's thread pauses the partition, gives the client as much as fits into a batch, and resumes the partition.
 //!
-//! `Producers` is the sink's pool of producers. Its field `deliveries` collects their delivery reports, and
-//! `deliveries.pipelines` is the `pipelining` state machine, which keeps the held events. Once a delivery has failed, no
-//! producer may be given another event, which could overtake the failed one. The sink replaces the producers instead.
+//! Once a delivery has failed, no producer may be given another event, which could overtake the
+//! failed one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +37,8 @@ pub(super) struct RecordToSend<'a> {
 }
 
 impl Producers {
-    /// Sends the event, or holds it for its partition's next batch. Either way, it is later acknowledged or fails.
+    /// Sends the event, or holds it back for its partition's next batch. Either way, it is later
+    /// acknowledged or fails.
     pub(super) fn submit(&self, record: &RecordToSend<'_>) -> Result<(), Code> {
         let RecordToSend { id, lane, topic, producer_index, event, size } = *record;
         let producer = self.iter().nth(producer_index).ok_or(Code::State)?;
@@ -61,8 +56,9 @@ impl Producers {
             return Ok(());
         }
 
-        // Reject an event above librdkafka's own `message.max.bytes` now, as `send` would have. If it were held, it would
-        // fail only on release, where `MessageSizeTooLarge` would be mistaken for a broker's rejection under the topic's limit.
+        // Reject an event above librdkafka's own `message.max.bytes` now, as `send` would have. If
+        // it were held back, it would fail only on release, where `MessageSizeTooLarge` would be
+        // mistaken for a broker's rejection under the topic's limit.
         if size > self.limits.max_message_bytes {
             return Err(Code::MessageSizeTooLarge);
         }
@@ -75,12 +71,11 @@ impl Producers {
         Ok(())
     }
 
-    /// Merges the two copies of the producer expiry, so that both get the value that assumes the earlier loss of an ID.
-    /// The copy in `shared` comes from the brokers' settings or the configuration. The copy of these producers is lowered
-    /// when the offsets in their delivery reports suggest that a broker has forgotten a producer early.
+    /// Gives both copies of the producer expiry the shorter value. The copy in `shared` comes from
+    /// the brokers' settings or the configuration. The copy of these producers is lowered when the
+    /// offsets in their delivery reports suggest that a broker has forgotten a producer early.
     pub(super) fn synchronize_expiry(&self, shared: &Shared) {
         let mut pipelines = self.deliveries.pipelines.lock();
-        // This updates the shared copy, and returns the merged value.
         let expiry = shared.learn_producer_expiry(pipelines.expiry());
         pipelines.learn_expiry(expiry, now_ms());
     }
@@ -96,7 +91,6 @@ impl Producers {
             return;
         }
 
-        // Group the ready partitions by the index of their producer.
         let mut by_producer = BTreeMap::<usize, Vec<_>>::new();
         for (lane, first_held) in self.deliveries.pipelines.lock().releasable(now_ms()) {
             let partitions = by_producer.entry(first_held.producer_index).or_default();
@@ -116,7 +110,8 @@ impl Producers {
         }
     }
 
-    /// Gives `producer` those of the partition's held events that may be sent now. `limit` is the capacity of one batch.
+    /// Gives `producer` those of the partition's events that were held back and may be sent now.
+    /// `limit` is the capacity of one batch.
     fn release_partition(&self, producer: &Producer, lane: Lane, limit: BatchLimit) {
         let (_, partition) = partition::topic_and_partition(lane);
         // The closure returns `false` to stop the release, and to keep the event held.
@@ -137,7 +132,8 @@ impl Producers {
         self.deliveries.pipelines.lock().release(lane, limit, now_ms(), try_send);
     }
 
-    /// Fails all held events with `PurgeQueue`. A purge of the producers does that only for the events that librdkafka has.
+    /// Fails with `PurgeQueue` all events that are held back. A purge of the producers does that
+    /// only for the events that librdkafka has.
     pub(super) fn purge_held(&self) {
         let taken = self.deliveries.pipelines.lock().take_held();
         for (lane, record, held) in taken {
@@ -160,7 +156,7 @@ struct PausedPartitions<'a> {
 }
 
 impl<'a> PausedPartitions<'a> {
-    /// Pauses `partitions`. Each is given as its lane, which encodes the partition number, and the name of its topic.
+    /// Pauses `partitions`. Each is given as its lane and the name of its topic.
     #[expect(unsafe_code, reason = "rdkafka offers this call only for consumers")]
     fn new(producer: &'a Producer, partitions: &[(Lane, Arc<str>)]) -> Self {
         let mut list = TopicPartitionList::with_capacity(partitions.len());

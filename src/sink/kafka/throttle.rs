@@ -1,7 +1,6 @@
 //! Reads the brokers' throttle times from librdkafka's statistics. rdkafka does not expose the callback for them.
 //!
-//! The producers' statistics callback records the times here. The sink's monitor takes them to distinguish a quota from a
-//! hanging broker, and the relay's status shows the result of [`ThrottleTimes::describe`].
+//! The times distinguish a quota from a hanging broker.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_lifetime_may_be_a_number_or_a_string() {
-        // With `null`, the token gets the 300 s of `DEFAULT_LIFETIME`.
+        // With `null`, the token gets `DEFAULT_LIFETIME`.
         for (lifetime, seconds) in
             [("3599", 3599), ("\"3599\"", 3599), ("3599.0", 3599), ("null", 300)]
         {

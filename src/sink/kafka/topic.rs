@@ -1,19 +1,8 @@
 //! Holds the table of a Kafka sink's topics, and the state of each. The relay's thread, librdkafka's callbacks and the
 //! sink's driver share them.
 //!
-//! A *lookup* requests a topic's metadata. The monitor *retires* an idle topic: it stops looking the topic up until its next
-//! event.
-//!
-//! The relay queues events in one lane per partition, and asks the sink which lane an event belongs to and whether that
-//! lane accepts events. When the answer may have changed, the sink *announces* the lane: it puts a `Report::Relane` into
-//! its mailbox, which makes the relay ask again for the events in that lane.
-//!
 //! A new partition count moves keys to other partitions, where their events could overtake earlier ones. It therefore
 //! stays *pending*, and is *adopted* only in the relay's next session, or when a retired topic is used again.
-//!
-//! A topic accepts events only while its *gate* is `Open`. The gate is `Unknown` or `Stale` while a new or retired topic
-//! awaits a lookup, and `Closed` if it is missing or rejects all writes. A partition is *stalled* if an acknowledgement is overdue,
-//! and is then *suspended* if it lacks a leader or enough replicas.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -52,9 +41,8 @@ pub(super) struct TopicState {
     pub(super) timestamp_limit: Option<TimestampLimit>,
     /// The partitions that accept no events although the topic is open, each with the time of its suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
-    /// Whether the topic accepts events (its *gate*), when its next lookup is due, and which partitions are stalled.
+    /// The topic's gate, the schedule of its lookups, and its stalled partitions.
     pub(super) tracker: TopicTracker,
-    /// Whether the topic is in use, idle or retired.
     pub(super) usage: TopicUsage,
     /// Partitions beyond the count in use, for which the relay may still have queued events: they were removed, or an event
     /// asked for them before the lookup. The next announcement includes their lanes, so that those events are not stranded.
@@ -252,7 +240,7 @@ impl TopicState {
 
 #[derive(Debug)]
 pub(super) struct Topic {
-    /// The topic's index in [`Topics`]. A lane's number encodes this index and a partition.
+    /// The topic's index in [`Topics`].
     pub(super) index: u32,
     pub(super) name: Arc<str>,
     state: Mutex<TopicState>,
@@ -268,8 +256,8 @@ impl Topic {
         self.lock().tracker.gate
     }
 
-    /// Returns the announcements that tell the relay which lanes accept no events: all of them if the gate is `Closed`, and
-    /// otherwise those of the suspended partitions.
+    /// Returns the announcements of the lanes that accept no events: all of them if the gate is
+    /// `Closed`, and otherwise those of the suspended partitions.
     pub(super) fn closed_lane_announcements(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();

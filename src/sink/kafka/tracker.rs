@@ -1,11 +1,7 @@
 //! Tracks whether one topic accepts events, when its metadata is next due, and which of its partitions are stalled.
 //!
-//! The Kafka sink's monitor updates one tracker per topic, and supplies the time. A *lookup* requests the topic's metadata.
-//! A *sample* reads the partitions' counters, about once per second. A partition is *stalled* once its oldest event in
-//! flight has waited `STALL_TIMEOUT` for an acknowledgement.
-//!
-//! The topic's *gate* says whether it accepts events, which only an `Open` one does. A *closure* is a change to `Closed`.
-//! The monitor stops looking up an idle topic, so its gate changes to one that requires a lookup before the next event.
+//! The monitor updates one tracker per topic, and supplies the time. A *sample* reads the
+//! partitions' counters. A *closure* is a change of the gate to `Closed`.
 //!
 //! ```text
 //!  Unknown, Stale or Closed ── a lookup finds the topic ──────▶ Open
@@ -42,7 +38,7 @@ pub(super) enum Gate {
     Unknown,
     /// The topic accepts events.
     Open,
-    /// The topic was open until it became idle, and the monitor stopped looking it up. It needs a lookup before its next event.
+    /// The topic was open until it was retired. It needs a lookup before its next event.
     Stale,
     /// The topic is missing, or rejects all of the sink's writes.
     Closed,

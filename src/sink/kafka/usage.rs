@@ -1,5 +1,5 @@
-//! Tracks whether a Kafka topic is in use. The relay's thread records each event here. The sink's monitor samples the
-//! state, and *retires* a topic that stays idle: it stops refreshing the topic's metadata until the next event.
+//! Tracks whether a Kafka topic is in use. The relay's thread records each event here. The monitor
+//! samples the state, and retires a topic that stays idle.
 //!
 //! ```text
 //!  Used ── sample ──▶ Idle ── timeout ──▶ Retired
@@ -27,7 +27,8 @@ pub(super) enum TopicUsage {
         /// monitor therefore asks the relay once to offer its queued events again, and any such event makes the topic `Used`.
         has_asked_relay: bool,
     },
-    /// A metadata request has found the topic missing, and no event has arrived since. It is about to be retired.
+    /// A lookup has found the topic missing, and no event has arrived since. It is about to be
+    /// retired.
     Deleted,
     /// The monitor ignores the topic until its next event.
     Retired,

@@ -1,6 +1,6 @@
 //! Finds the settings of a Kafka sink that librdkafka would reject.
 //!
-//! It creates no client, so `admin::validate` can check a configuration without reaching a broker.
+//! It creates no client, so a configuration can be checked without reaching a broker.
 
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;

@@ -1,7 +1,6 @@
 //! Connects a NATS sink to the first configured server that accepts its login.
 //!
-//! The driver in `sink::request` calls this at the start and after every disconnection. Secrets and certificates are reread
-//! each time, so they can be rotated.
+//! Secrets and certificates are reread for each connection, so they can be rotated.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub(super) struct NatsConnector {
     pub client_name: String,
     /// The filters that match the subjects of the sink's routes. `pgoutbox check` verifies that each has a stream.
     pub subject_filters: BTreeSet<String>,
-    /// Whether the sink is only being checked, so that no stream may be created.
+    /// Whether this is a test start, in which no stream may be created.
     pub is_dry_run: bool,
 }
 
@@ -72,12 +71,9 @@ impl ServerEvents {
 impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
-    // Rows that `pgoutbox recover` sends again get new deduplication IDs. JetStream remembers an ID only for a limited time. With the
-    // original IDs, it would store a key's old events a second time, but discard the recent ones as duplicates, so that consumers would
-    // receive an outdated event last.
+    // JetStream remembers a deduplication ID only for a limited time.
     const RECOVERY_CHANGES_DEDUPLICATION_IDS: bool = true;
 
-    /// Returns how many publish requests may be in flight at once.
     fn concurrency(&self) -> usize {
         self.config.concurrency
     }
@@ -99,7 +95,8 @@ impl Connector for NatsConnector {
 }
 
 impl NatsConnector {
-    /// Connects to one server. Unless this is a dry run, it also creates the configured stream if that is missing.
+    /// Connects to one server. Unless this is a test start, it also creates the configured stream
+    /// if that is missing.
     async fn connect_to(&self, server: &str) -> Result<NatsConnection, Failure> {
         let events = Arc::<ServerEvents>::default();
         let recorder = Arc::clone(&events);
@@ -133,7 +130,6 @@ impl NatsConnector {
             client,
             settings: self.clone(),
             server_events: events,
-            // This lock lets only one failed publish at a time ask the server whether its stream is missing.
             diagnosis_lock: Default::default(),
         };
 

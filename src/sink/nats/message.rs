@@ -54,8 +54,7 @@ pub(super) fn publish_request(
     Ok(Request::new().headers(headers).payload(event.value.clone().unwrap_or_default()))
 }
 
-/// Interprets the reply to a publish on `subject`. `Reply::unconfirmed` is a failure after which the stream may or may not
-/// have the event.
+/// Interprets the reply to a publish on `subject`.
 pub(super) fn parse_reply(subject: &str, payload: &[u8]) -> Reply {
     match serde_json::from_slice(payload).unwrap_or_default() {
         PublishAck { error: Some(ApiError { err_code, description }), .. } => {

@@ -1,7 +1,7 @@
 //! Finds and creates streams through the JetStream API.
 //!
-//! The NATS sink uses this when it connects, after a publish has failed, and for `pgoutbox check`. It creates only the
-//! stream that the sink's `create_stream` setting describes, and never changes an existing one.
+//! The sink creates only the stream that its `create_stream` setting describes, and never changes
+//! an existing one.
 
 use std::time::Duration;
 
@@ -145,7 +145,6 @@ impl NatsConnection {
     /// Returns the failure to report if there is still no such stream, and `None` if there is one or the API does not answer.
     pub(super) async fn diagnose_missing_stream(&self, subject: &str) -> Option<Failure> {
         let diagnosis = async {
-            // Many publishes can fail at once. Let only one at a time query the API, to limit its load.
             let _guard = self.diagnosis_lock.lock().await;
             let created = self.create_stream().await;
             let is_missing = self.stream_names(subject).await.ok()?.is_empty();

@@ -1,9 +1,4 @@
 //! Publishes on a connection's shared channel, and translates what the AMQP client lapin reports into [`BrokerEvent`]s.
-//!
-//! The RabbitMQ sink's driver calls this, and passes the events to its state machine. All normal messages use the *shared
-//! channel*. A *probe* tests a doubtful destination with one message on a separate channel, where an error harms no other
-//! message. A *return* is the broker's notice that it could not route a message, and is always reported before that
-//! message's publisher confirm.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -139,9 +134,9 @@ impl PublishChannel {
         publish_error.map_or(Ok(()), Err)
     }
 
-    /// Detects a connection that has closed without an event from lapin, or is running out of channel numbers. For a healthy
-    /// connection it returns `Tick`, on which the state machine checks its timeouts. The tick carries the server's address
-    /// for error messages.
+    /// Detects a connection that has closed without an event from lapin, or is running out of
+    /// channel numbers. For a healthy connection it returns `Tick`, on which the state machine
+    /// checks its timeouts.
     ///
     /// Channel numbers run out because the sink cannot reuse them: lapin fails on a number that the server has closed before.
     fn check_health(&self) -> BrokerEvent {
@@ -185,7 +180,6 @@ impl PublishChannel {
         // In AMQP, a soft error closes only its channel.
         events.push(if error.is_amqp_soft_error() && broker.is_connected() {
             tracing::warn!(sink, code, %error, "RabbitMQ closed the channel");
-            // `is_about_message` means that the cause is a message's size or properties, and not its exchange.
             BrokerEvent::ChannelClosed { is_about_message: error::is_about_message(&error) }
         } else {
             BrokerEvent::ConnectionLost(broker.error_context.connection_failure(&error))

@@ -1,11 +1,9 @@
 //! Creates missing exchanges, queues and bindings, if a RabbitMQ sink has a `create` section in its configuration.
 //!
-//! The sink does this at its start, and before the first message to an exchange. Each exchange and queue is first declared
-//! passively, which only checks that it exists. An existing one is thus never changed, and needs no permission to create it.
-//! Declarations are idempotent, so several relays can create the same objects. A *dry run* only lists what is missing.
-//!
-//! The *default exchange* has an empty name and always exists. It routes a message to the queue that its routing key names.
-//! An [`Envelope`] is a message's exchange, routing key and ID.
+//! The sink does this at its start, and before the first message to an exchange. Each exchange and
+//! queue is first declared passively, which only checks that it exists. An existing one is thus
+//! never changed, and needs no permission to create it. Declarations are idempotent, so several
+//! relays can create the same objects. A dry run, as in a test start, only lists what is missing.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -217,7 +215,6 @@ impl Declarer<'_> {
         let kind = AMQPValue::LongString(LongString::from(self.config.queue_type));
         arguments.insert(ShortString::from("x-queue-type"), kind);
 
-        // `tap` watches the connection's incoming bytes, and has recorded the greeting in which the server states its version.
         let major_version = self.broker.tap.greeting().and_then(Greeting::major_version);
 
         // From RabbitMQ 4.0, a quorum queue drops a message after 20 redeliveries unless its limit is -1. Earlier versions

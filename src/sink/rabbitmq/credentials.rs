@@ -4,9 +4,10 @@
 //! each publish with `ACCESS_REFUSED`, as they do if a permission is missing. The sink has two defenses:
 //!
 //! - [`renew_tokens`] runs beside the publishing, and replaces a JSON Web Token before it expires.
-//! - Before the sink reports a missing permission, it makes sure that the connection's secret is valid. If the token
-//!   [was renewed](Credentials::was_renewed), only a new connection can show that. Otherwise [`Credentials::has_expired`] tries the
-//!   secret in a *test login*, on a second connection, and the sink reconnects only if that fails.
+//! - Before the sink reports a missing permission, it makes sure that the connection's secret is
+//!   valid. If the token [was renewed](Credentials::was_renewed), only a new connection can show
+//!   that. Otherwise [`Credentials::has_expired`] tries the secret in a *test login* on a second
+//!   connection, and the sink reconnects only if that fails.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

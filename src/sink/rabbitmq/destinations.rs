@@ -1,6 +1,6 @@
 //! Tracks which RabbitMQ destinations accept messages, so that the sink's state machine can decide how to publish each one.
 //!
-//! Messages normally share one channel, and RabbitMQ does not say which of them has caused a problem:
+//! RabbitMQ does not say which message has caused a problem on the shared channel:
 //!
 //! - It closes the channel because of one publish, without naming it. The reply code shows only whether a message or an
 //!   exchange is at fault. Either all unconfirmed messages become *suspects*, or all their exchanges do.
@@ -9,14 +9,10 @@
 //!   messages are therefore *in doubt*. While any destination is in doubt, others may have lost their majority too, so
 //!   each must confirm a message on a separate channel before it may use the shared one.
 //!
-//! A *probe* settles these questions by publishing one message on a separate channel. Only one runs at a time. It also
-//! [creates](super::create) a missing destination, if that is configured.
+//! A publish probe settles these questions. It also [creates](super::create) a missing destination,
+//! if that is configured. [`Gates`] records which exchanges and destinations may get messages.
 //!
-//! A *gate* says whether one exchange or destination may get messages, and [`Gates`] keeps them by name. A gate is open by
-//! default, needs a probe while it is suspected, and is closed after a failed probe. The messages of a closed gate go back
-//! to the relay, except for one probe per backoff. `Outcome::Returned` likewise hands a message back for a later retry.
-//!
-//! An [`Envelope`] is a message's exchange, routing key and ID. This module does no I/O, and the caller supplies the time.
+//! This module does no I/O, and the caller supplies the time.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,7 +35,7 @@ use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 /// backoff and the longest probe.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The health of a sink's exchanges and destinations. A destination is an exchange together with a routing key.
+/// The health of a sink's exchanges and destinations.
 #[derive(Debug, Default)]
 pub(super) struct Destinations {
     /// The sink's name, for the log.
@@ -72,8 +68,6 @@ impl Destinations {
 
     /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or return it to the relay.
     /// `may_probe` is false while another probe is running.
-    ///
-    /// The number in `PublishDecision::Probe` counts the earlier failed probes at the gate.
     pub(super) fn decide(
         &self,
         id: DeliveryId,
@@ -114,9 +108,9 @@ impl Destinations {
             || (must_verify_exchanges && !self.verified_exchanges.contains(&envelope.exchange))
     }
 
-    /// Returns whether a message that [`Self::decide`] has cleared for the shared channel is within its destination's rate
-    /// limit. After a nack, a destination gets only one message per [backoff](super::nacks), because each retry duplicates
-    /// the message in the bound queues that did accept it. Returning `true` uses up that allowance.
+    /// Returns whether a message that [`Self::decide`] has cleared for the shared channel is within
+    /// its destination's [rate limit](super::nacks). Returning `true` uses up the destination's
+    /// allowance.
     pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
         self.nacks.admit(envelope, now)
     }
@@ -194,7 +188,7 @@ impl Destinations {
         outcome
     }
 
-    /// Records the result of a probe, and returns its message's outcome. `Outcome::Returned` makes the relay retry later.
+    /// Records the result of a probe, and returns its message's outcome.
     pub(super) fn on_probed(
         &mut self,
         id: DeliveryId,
@@ -203,8 +197,8 @@ impl Destinations {
         now: Instant,
     ) -> Outcome {
         let (outcome, has_timed_out) = match result {
-            // The empty name is the default exchange, which routes directly to queues. If one of them could not be
-            // created, the exchange's gate must stay open for the others.
+            // The default exchange routes directly to queues. If one of them could not be created,
+            // the exchange's gate must stay open for the others.
             PublishProbeResult::CreationFailed(failure) if envelope.exchange.is_empty() => {
                 return Outcome::Returned(failure);
             }

@@ -38,9 +38,6 @@ impl StateHandle {
     fn update<T>(&self, change: impl FnOnce(&mut PublishState, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state, Instant::now());
-        // `flush` passes the new reports to the closure, which returns the mailbox's sequence number for the last one.
-        // After a channel has closed, the state machine uses that number to decline events until the relay has read
-        // the report that makes it send the unconfirmed ones again.
         state.flush(|reports| {
             let mut last_number = 0;
             self.mailbox.put_all_numbered(reports.drain(..), |number| last_number = number);
@@ -98,14 +95,10 @@ impl Driver {
 
             for action in actions.drain(..) {
                 match (action, &mut channel) {
-                    // The tag is a number that identifies the message in its publisher confirm.
                     (Action::Publish(tag, message), Some(channel)) => channel.publish(tag, message),
-                    // A probe tests a doubtful destination with one message on a separate channel. Its timeout grows with
-                    // the number of that destination's probes that have already failed.
                     (Action::Probe(message, failed_probe_count), Some(channel)) => {
                         channel.probe(message, failed_probe_count);
                     }
-                    // This replaces the channel with a new one on the same connection, after waiting for `delay`.
                     (Action::OpenChannel(delay), Some(channel)) => {
                         let Some(event) = handle.unless_stopped(channel.reopen(delay)).await else {
                             break 'running;
@@ -145,7 +138,6 @@ impl Driver {
                 result = channel.next_events(&mut events) => result.err(),
             };
             if let Some(error) = error {
-                // This finds out whether the channel or the whole connection has closed, and appends the matching event.
                 channel.on_error(error, &mut events, &self.sink, &self.metrics).await;
             }
         }

@@ -1,8 +1,7 @@
 //! Converts the errors of RabbitMQ and its client, lapin, into the sink's failures.
 //!
-//! The AMQP reply code determines a failure's class. Most fixes are commands that an operator can paste into a shell, so
-//! every name in them is quoted. An exchange with an empty name is the *default exchange*, which routes a message to the
-//! queue that its routing key names. An [`Envelope`] is a message's exchange, routing key and ID.
+//! The AMQP reply code determines a failure's class. Most fixes are commands that an operator can
+//! paste into a shell, so every name in them is quoted.
 
 use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};
@@ -354,7 +353,6 @@ impl AmqpErrorContext {
         let list = ["rabbitmqctl", "list_queues", "-p", &self.vhost, "name", "online", "members"];
         let fix =
             format!("check whether a bound queue has lost its quorum: `{}`", shell::command(list));
-        // `unacknowledged` marks the failure as a timeout after which the broker may still have the message.
         Failure::transient(message).unacknowledged().fix(fix)
     }
 
@@ -402,8 +400,8 @@ pub(super) fn confirm_outcome(
     }
 }
 
-/// Describes a nack, which means that a queue has rejected the message. Other bound queues may have stored it, so the
-/// failure is marked `in_doubt`: the message may have been delivered despite the failure.
+/// Describes a nack, which means that a queue has rejected the message. Other bound queues may have
+/// stored it, so the failure is marked `in_doubt`.
 pub(super) fn nack_failure(envelope: &Envelope) -> Failure {
     Failure::transient(format!("RabbitMQ rejected a message to {}", describe_destination(envelope)))
         .code("nack").in_doubt()
@@ -452,8 +450,6 @@ mod tests {
     use regex::Regex;
 
     use super::*;
-    // `AWKWARD_NAMES` contain characters that are special to a shell or a regex. `run_fix_commands` runs the commands of a
-    // fix in a real shell, as if an operator had pasted them, and returns the words that each stubbed tool has received.
     use crate::sink::pasted::{AWKWARD_NAMES, run_fix_commands};
 
     /// The server has begun the AMQP handshake, as it must have to send a reply code.

@@ -1,10 +1,9 @@
-//! Keeps messages away from the RabbitMQ exchanges or destinations that currently fail. The sink consults this module for
-//! every message, and supplies the time.
+//! Keeps messages away from the RabbitMQ exchanges or destinations that currently fail.
 //!
-//! Messages normally share one AMQP channel. A publish to a missing exchange closes that channel, and fails all other
-//! messages on it. A publish to a quorum queue without a majority can stall the channel. Each exchange or destination
-//! therefore has a *gate*, which is kept under its name and works like a circuit breaker. A *probe* tests a gate by
-//! publishing one message on a separate channel, and only one probe runs at a time.
+//! A publish to a missing exchange closes the shared channel, and fails all other messages on it. A
+//! publish to a quorum queue without a majority can stall the channel. Each exchange or destination
+//! therefore has a *gate*, which is kept under its name and works like a circuit breaker. A publish
+//! probe tests a gate.
 //!
 //! | Gate | Entered by | What happens to its messages |
 //! |---|---|---|
@@ -23,8 +22,9 @@ use crate::primitives::failure::Failure;
 
 /// The backoff between the probes of a closed gate.
 ///
-/// The relay retries an event that it got back after a backoff of its own, which is twice as long as this one. The next
-/// probe is thus due when the retry arrives. Otherwise the gate would hand the event back again without asking the broker.
+/// The relay retries an event that it got back after a backoff of its own, which must be longer
+/// than this one. The next probe is thus due when the retry arrives. Otherwise the gate would hand
+/// the event back again without asking the broker.
 const PROBE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 

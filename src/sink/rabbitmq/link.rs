@@ -51,8 +51,7 @@ pub(super) struct BrokerConnection {
     pub(super) error_context: AmqpErrorContext,
     /// The size limits for messages on this connection.
     pub(super) limits: MessageLimits,
-    /// Parses a copy of the incoming bytes for two things that lapin does not report reliably: the server's properties, and
-    /// which messages the server has returned as unroutable. It stores those messages by channel until they are taken.
+    /// Records the server's greeting and its returns, which lapin does not report reliably.
     pub(super) tap: Arc<Tap>,
     /// The password or token with which the connection is logged in.
     pub(super) credentials: Box<Credentials>,
@@ -161,7 +160,7 @@ impl BrokerConnection {
         for exchange in exchanges {
             // A name that is too long for AMQP cannot be checked. Its events are rejected when they are sent.
             let Ok(name) = ShortString::try_new(exchange) else { continue };
-            // The default exchange, whose name is empty, always exists and may not be declared.
+            // The default exchange may not be declared.
             if name.is_empty() {
                 continue;
             }

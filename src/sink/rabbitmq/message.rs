@@ -57,7 +57,7 @@ const MIB: usize = 1024 * 1024;
 /// An event, ready to be published.
 #[derive(Debug)]
 pub(super) struct AmqpMessage {
-    /// The relay's number for this delivery, under which the sink reports the outcome. It is not sent to the broker.
+    /// The delivery's ID, which is not sent to the broker.
     pub(super) id: DeliveryId,
     /// The hash of the ordering key. The messages of one lane must reach the broker in order.
     pub(super) lane: Lane,
@@ -66,7 +66,8 @@ pub(super) struct AmqpMessage {
     pub(super) body: Bytes,
 }
 
-/// A message's destination and ID. They identify a message that the broker returns as unroutable.
+/// A message's exchange, routing key and ID. They identify a message that the broker returns as
+/// unroutable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) exchange: Arc<str>,

@@ -1,11 +1,10 @@
-//! Throttles publishing to RabbitMQ destinations that answer with a nack, which is a negative publisher confirm.
+//! Throttles publishing to RabbitMQ destinations that answer with a nack.
 //!
 //! If an exchange routes a message to several queues and one of them is full, the broker nacks the message although the
 //! other queues have stored it. Each retry then adds a duplicate to those queues. After a nack, the sink therefore
 //! publishes only one of the destination's events per backoff interval, and hands the others back to the relay to retry.
 //!
-//! The RabbitMQ sink consults this module for each message on the channel that its destinations share. It does no I/O
-//! and reads no clock. An [`Envelope`] is a message's exchange, routing key and ID.
+//! This module does no I/O and reads no clock.
 
 use std::collections::HashMap;
 use std::sync::Arc;

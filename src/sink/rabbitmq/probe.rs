@@ -1,7 +1,7 @@
-//! Probes a RabbitMQ destination: publishes one event to find out whether the destination accepts messages.
+//! Runs a publish probe, to find out whether a destination accepts messages.
 //!
-//! The sink's driver probes a destination that has failed, may have caused a failure, or may have to be created. RabbitMQ
-//! rejects a message by closing its channel, so each probe has a channel of its own and cannot harm other messages.
+//! A destination is probed if it has failed, may have caused a failure, or may have to be created.
+//! RabbitMQ rejects a message by closing its channel, so each probe has a channel of its own.
 
 use std::sync::Arc;
 
@@ -81,12 +81,11 @@ async fn publish_on_new_channel(
 ) -> PublishProbeResult {
     let envelope = message.envelope.clone();
     let size = message.body.len();
-    // This turns AMQP errors into failures that name the broker and the destination.
     let error_context = &broker.error_context;
     let exchange = &envelope.exchange;
 
-    // Create the missing exchanges and queues. The sink's `create` settings are kept in `error_context`, and are `None` if the sink may
-    // create nothing. With `is_dry_run` set, `broker.create` would only list what is missing.
+    // The sink's `create` settings are kept in `error_context`, and are `None` if the sink may
+    // create nothing.
     let is_dry_run = false;
     if let Some(create_settings) = &error_context.create
         && let Err(failure) =
@@ -98,8 +97,7 @@ async fn publish_on_new_channel(
     let published = async {
         let channel = broker.open_confirm_channel().await?;
         let is_ack = publish(&channel, message).await?;
-        // RabbitMQ sends an unroutable message back (`basic.return`) and then still acks it. The message thus counts as
-        // delivered only if it was acked and not returned.
+        // RabbitMQ also acks a returned message, so the ack alone does not prove a delivery.
         let returned = broker.take_returns(&channel).next().map(|(_, failure)| failure);
         Ok(error::confirm_outcome(&envelope, returned, is_ack))
     };

@@ -1,8 +1,4 @@
 //! Defines the inputs and outputs of [`PublishState`](super::state::PublishState), the RabbitMQ sink's state machine.
-//!
-//! The sink's driver passes it commands and broker events, and carries out the actions that it returns. Messages are
-//! normally published on one *shared channel*. A *probe* publishes a single message on a separate channel, to test a
-//! destination that may fail.
 
 use std::time::Duration;
 
@@ -39,7 +35,8 @@ pub(super) enum BrokerEvent {
     /// The broker has stopped reading from the connection (`connection.blocked`).
     Blocked(Failure),
     Unblocked,
-    /// The timer that drives the timeouts fires, about once per second. It carries the server's address for error messages.
+    /// The timer that drives the timeouts has fired. It carries the server's address for error
+    /// messages.
     Tick(String),
     /// The broker has closed the shared channel.
     ChannelClosed {

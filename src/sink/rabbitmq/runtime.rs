@@ -1,8 +1,8 @@
 //! Adapts tokio to the runtime traits of lapin, the AMQP client.
 //!
-//! The RabbitMQ sink opens each socket itself, so that it can set up TLS and pass a copy of the incoming bytes to [`tap`].
-//! That module extracts what lapin does not expose, such as the server's version. This runtime therefore provides only
-//! tasks and timers, and fails if lapin tries to open a socket.
+//! The RabbitMQ sink opens each socket itself, so that it can set up TLS and pass a copy of the
+//! incoming bytes to [`tap`]. This runtime therefore provides only tasks and timers, and fails if
+//! lapin tries to open a socket.
 
 use std::future::{Future, ready};
 use std::io::{self, Read, Write};

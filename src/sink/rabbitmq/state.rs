@@ -7,29 +7,15 @@
 //!                              └─ Connected ── Connecting ◀── ConnectionLost, in any phase
 //! ```
 //!
-//! A *delivery* is one event that the relay has given to the sink, and an `Envelope` is its message's destination and ID.
-//! The relay asks `admit` before it adds a message to a batch, and then hands the batch to `accept`. It can *withdraw* its
-//! deliveries, which takes them all back, in order to park or skip them.
+//! The relay asks `admit` before it adds a message to a batch, and then hands the batch to
+//! `accept`.
 //!
-//! Messages normally use one shared channel. If a destination may fail, a *probe* first publishes one of its messages on
-//! a separate channel. Only one probe runs at a time. When the broker closes the shared channel because of a message, it
-//! does not say which. All unconfirmed messages then become *suspects*, and each is retried as a probe.
+//! The broker keeps the order only within one channel. A lane therefore never has a publish probe
+//! and another message in flight together. Other lanes do not wait for it.
 //!
-//! The broker keeps the order only within one channel. A *lane*, which is the messages of one ordering key, therefore never
-//! has a probe and another message in flight together. Other lanes do not wait for it.
-//!
-//! The sink answers the relay with reports in a mailbox:
-//!
-//! | Report | Meaning |
-//! |---|---|
-//! | `Outcome` | One delivery has ended. With `Outcome::Returned`, the relay retries it after a backoff |
-//! | `Reset` | The relay must enqueue all unfinished deliveries again. `Pace::SlowStart` is the normal pace for doing so |
-//! | `Room` | The relay may continue after `admit` has refused a message |
-//! | `Blocked`, `Unblocked` | With `destination: None`, the whole sink has stopped or resumed delivering |
-//!
-//! A closed channel ends its unconfirmed messages without an outcome, so each return to `Open` reports a reset. No message
-//! is accepted until the relay has taken that report from the mailbox, because later events would overtake the earlier
-//! ones. Reports are numbered from 1, so the count of reports taken shows whether the relay has seen the reset.
+//! A closed channel ends its unconfirmed messages without an outcome, so each return to `Open`
+//! reports a reset. No message is accepted until the relay has taken that report from the mailbox,
+//! because later events would overtake the earlier ones.
 //!
 //! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and carries out the actions.
 
@@ -224,11 +210,9 @@ impl PublishState {
                 self.progress_at = Some(now);
                 self.reports.push(Report::Unblocked { destination: None });
             }
-            // A timer fires about once per second. `server` is the broker's address, for error messages.
             BrokerEvent::Tick(server) => self.on_tick(&server, now),
             BrokerEvent::ChannelClosed { is_about_message } => {
                 let unconfirmed = self.close_channel(Phase::OpeningChannel);
-                // If the broker's reply code blames a message, each of these messages must pass a probe. Otherwise their exchanges must.
                 self.destinations.on_channel_closed(is_about_message, &unconfirmed, now);
                 let delay = if self.retries > 0 {
                     backoff(self.retries, FailureClass::Transient)
@@ -329,7 +313,6 @@ impl PublishState {
         let envelope = &message.envelope;
         let may_probe = self.probe.is_none();
         match self.destinations.decide(id, envelope, may_probe, now) {
-            // `destinations.admit` applies a rate limit to a destination whose last confirm was a nack.
             PublishDecision::Publish if self.destinations.admit(envelope, now) => {
                 let sent = Unconfirmed { id, lane, envelope: envelope.clone(), published_at: now };
                 self.last_tag += 1;
@@ -342,7 +325,6 @@ impl PublishState {
             }
             // As a probe, this message could overtake the earlier ones of its lane.
             PublishDecision::Probe(_) if self.has_unconfirmed(lane) => return Some(message),
-            // `failed_probes` counts the destination's earlier failed probes. Each lengthens the timeout, so that a slow queue can pass.
             PublishDecision::Probe(failed_probes) => {
                 let sent = Unconfirmed { id, lane, envelope: envelope.clone(), published_at: now };
                 self.probe = Some(sent);
@@ -365,7 +347,6 @@ impl PublishState {
         let Some((sent, returned)) = self.unconfirmed.remove(&tag) else { return };
         // A returned message has failed even if it is acked.
         let outcome = error::confirm_outcome(&sent.envelope, returned, is_ack);
-        // This updates the destination's rate limit. It also rewords the failure if a queue that the sink creates is missing.
         let outcome = self.destinations.on_confirmed(&sent.envelope, outcome, now);
         self.report(sent.id, outcome);
     }
@@ -399,7 +380,6 @@ impl PublishState {
                 self.destinations.on_confirm_timeout(&sent.envelope);
             }
             let message = format!("RabbitMQ at `{server}` is not sending publisher confirms");
-            // `unacknowledged` records in the failure that the broker may or may not have stored the messages.
             self.on_event(
                 BrokerEvent::ConnectionLost(Failure::transient(message).unacknowledged()),
                 now,

@@ -21,7 +21,6 @@ use super::message::Envelope;
 pub(super) struct Tap {
     greeting: OnceLock<Greeting>,
     /// The returned messages that the sink has not taken yet, by channel number.
-    /// An [`Envelope`] identifies a message by its destination and ID.
     returns: Mutex<HashMap<u16, Vec<(Envelope, basic::Return)>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Groups the events that the request driver has taken from its inbox into batches, each of which becomes one request.
+//! Combines the events that the request driver has taken from its inbox into batches, each of which
+//! becomes one request.
 //!
 //! No event waits for its batch to fill. Batches are nevertheless full under a backlog, because the relay then enqueues a
 //! whole batch at a time, and the inbox hands those events over together.

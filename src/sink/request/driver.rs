@@ -1,8 +1,7 @@
 //! Runs the background task of a request sink. It takes events from the inbox, sends them alone or in batches, reports
 //! the outcomes to the relay's mailbox, and reconnects with backoff. Retrying an event is left to the relay.
 //!
-//! The *inbox* is the queue of events from the relay, and the *mailbox* is the queue of reports back to it. The inbox is *finishing* once
-//! the relay has asked the sink to stop. A [`Connector`] opens the connections of one protocol.
+//! The inbox is *finishing* once the relay has asked the sink to stop.
 
 use std::iter;
 use std::pin::pin;
@@ -33,11 +32,9 @@ const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) struct RequestDriver<C> {
     pub connector: C,
-    /// The queue of events from the relay. It accepts events only while open, and returns them to the relay when closed.
     pub inbox: Arc<RequestInbox>,
     pub relay_name: String,
-    /// Whether the source polls its tables. Each event has a *deduplication ID*, a hash by which the receiver recognizes a
-    /// redelivered event. For a polled event, that hash omits the time of reading, which changes after a restart.
+    /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
     /// The events whose `Retry-After` has not passed yet.
@@ -60,7 +57,6 @@ impl<C: Connector> RequestDriver<C> {
                     failures = 0;
                 }
                 Err(failure) => {
-                    // Without a destination, the report applies to the whole sink.
                     self.inbox.mailbox.put(Report::Blocked { destination: None, failure });
                     failures += 1;
                 }
@@ -156,7 +152,6 @@ impl<C: Connector> RequestDriver<C> {
         let dedup_id = self.deduplication_id(&event);
         let reply = match self.throttled.reply_if_throttled(&dedup_id) {
             Some(reply) => reply,
-            // `record` remembers the reply's `Retry-After`, if it has one, and passes the reply on.
             None => self.throttled.record(&dedup_id, connection.send(&event, &dedup_id).await),
         };
         if reply.is_unavailable() {
@@ -216,8 +211,7 @@ impl<C: Connector> RequestDriver<C> {
     fn deduplication_id(&self, event: &RoutedEvent) -> String {
         let key = if C::SENDS_MESSAGE_KEY { event.key.as_deref() } else { None };
         let hash = deduplication_id(&self.relay_name, self.is_polling, event, key);
-        // `pgoutbox recover` can send a table's processed rows again. They need new IDs, or the receiver would discard them.
-        // The suffix counts how often that has been requested for this event's table.
+        // The suffix counts how often `pgoutbox recover` has requested this table's rows again.
         if C::RECOVERY_CHANGES_DEDUPLICATION_IDS
             && let Some(count) = self.inbox.recovery_count(&event.event.shape)
         {

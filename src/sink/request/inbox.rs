@@ -1,7 +1,6 @@
 //! Queues events between the relay and the driver task of a request sink.
 //!
-//! The inbox is open while the driver has a connection. Closing it reports a *reset*, which tells the relay to enqueue all
-//! unsettled events again. If the inbox refuses an event, `Report::Room` later tells the relay to continue.
+//! The inbox is open while the driver has a connection. Closing it reports a reset.
 
 use std::collections::VecDeque;
 
@@ -14,7 +13,6 @@ use crate::sink::{DeliveryId, Mailbox, Pace, Recoveries, Report};
 
 #[derive(Debug)]
 pub(super) struct RequestInbox {
-    /// Carries the sink's reports to the relay.
     pub mailbox: Mailbox,
     /// Wakes the driver when events are queued or the sink stops.
     pub work_available: Notify,
@@ -24,8 +22,7 @@ pub(super) struct RequestInbox {
     pub capacity: usize,
     /// The most events in one request.
     pub batch_size: usize,
-    /// How often `pgoutbox recover` has requested processed rows again, by schema and table. The driver can append this
-    /// count to the ID by which the receiver detects duplicates, so that the receiver does not discard those rows.
+    /// How often `pgoutbox recover` has requested each table's processed rows again.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -36,8 +33,9 @@ struct InboxState {
     /// How many events at the back of the queue wait for [`RequestInbox::flush`]. The driver runs in parallel with the relay,
     /// and would otherwise send the first events of a batch while the relay still pushes the rest. It stays 0 without batches.
     unflushed_events: usize,
-    /// How many of the queued events each flush has covered, oldest first. The driver takes these groups separately, because
-    /// the relay keeps events that are likely to fail out of the batches of others. It stays empty without batches.
+    /// How many of the queued events each flush has covered, oldest first. The driver takes the
+    /// events of each flush separately, because the relay keeps events that are likely to fail out
+    /// of the batches of others. It stays empty without batches.
     flushed_groups: VecDeque<usize>,
     /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
     /// The count covers all reports up to the last opening, and so includes the reset of the closing before it. If the relay
@@ -57,7 +55,8 @@ impl InboxState {
         }
     }
 
-    /// Deducts up to `max_events` from the oldest flushed group, and returns how many it has deducted.
+    /// Deducts up to `max_events` from the count of the oldest flush, and returns how many it has
+    /// deducted.
     fn take_from_oldest_group(&mut self, max_events: usize) -> usize {
         let Some(group_size) = self.flushed_groups.pop_front() else { return 0 };
         if group_size > max_events {
@@ -130,10 +129,8 @@ impl RequestInbox {
     /// Starts to accept events. `was_blocked` says that the driver has reported the sink as blocked, which this revokes.
     pub(super) fn open(&self, was_blocked: bool) {
         let mut state = self.state.lock();
-        // Without a destination, the report applies to the whole sink.
         let unblocked = was_blocked.then_some(Report::Unblocked { destination: None });
         let reports = unblocked.into_iter().chain([Report::Room]);
-        // The mailbox numbers its reports from 1, so the relay has seen these once it has taken `last_report_number` reports.
         self.mailbox.put_all_numbered(reports, |last_report_number| {
             state.required_reports = Some(last_report_number);
         });
@@ -146,8 +143,7 @@ impl RequestInbox {
         state.unflushed_events = 0;
         state.flushed_groups.clear();
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
-        // `Withdrawn` lists the deliveries that never reached the receiver. A reset must name a pace, which limits the events in
-        // flight per lane. The pace has no effect on these sinks, whose limit is always one.
+        // The pace has no effect on these sinks, which always have one event in flight per lane.
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);
     }
 

@@ -338,7 +338,8 @@ fn queue(number: u64) -> Destination {
     Destination::Topic(format!("queue-{number}").into())
 }
 
-/// Builds an event with an ordering key of its own. All events have the same message key, and so share a message group.
+/// Builds an event with an ordering key of its own. All events have the same message key, and so
+/// would share a message group in SQS.
 fn event(number: u64) -> RoutedEvent {
     let shape = Shape {
         declarations: Vec::new(),

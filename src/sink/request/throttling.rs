@@ -2,9 +2,6 @@
 //!
 //! The relay also honors `Retry-After`, by pausing the whole destination. But it does so only when an ordering key first
 //! fails, and not when the retries of that key fail again. This module enforces the delay for those retries too.
-//!
-//! Events are identified by their *deduplication ID*, the hash of the message by which a receiver detects duplicates. That
-//! ID stays the same when an event is parked and retried.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,4 @@
 //! Tests the output formats of the stdout sink, and its behavior when the pipe is blocked or closed.
-//!
-//! `enqueue` returns false if the sink's queue is full. A writer thread takes the queued events and writes them in one chunk, at
-//! the latest after `end_batch`. It then acknowledges each event by its `DeliveryId`, with a report in the mailbox.
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -194,7 +191,6 @@ async fn a_blocked_pipe_applies_backpressure_until_it_is_read() {
     let large = event(JSONB, Some(&[b'x'; 100_000]));
     let mut enqueue_until_full =
         || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), ANY_LANE, &large)).count();
-    // The sink sends this report when its full queue accepts events again.
     let is_room = |report: &Report| matches!(report, Report::Room);
 
     // Eleven events of 100 kB reach the limit of 1 MiB. The writer takes the first eleven and blocks in its write, so the
@@ -219,7 +215,7 @@ async fn a_closed_pipe_blocks_the_sink_and_acknowledges_nothing() {
     sink.enqueue(DeliveryId(0), ANY_LANE, &event(JSONB, None));
     sink.end_batch();
     let reports = reports_until(&mailbox, |_| true).await;
-    // Without a destination, the whole sink is blocked. The class `Definite` means that retrying cannot help.
+    // Without a destination, the whole sink is blocked.
     let [Report::Blocked { destination: None, failure }] = &reports[..] else {
         panic!("{reports:?}")
     };

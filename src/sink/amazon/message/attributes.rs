@@ -1,8 +1,9 @@
 //! Converts an event's headers to the attributes of its SQS or SNS message.
 //!
-//! A message can have ten attributes. SNS accepts more, but then discards the message for SQS subscriptions with raw delivery.
-//! Nine are for the event's own headers. The tenth is for those that the relay adds, which share it as a JSON object if
-//! necessary, so that an event that fits also fits as a resend or a dead letter.
+//! A message can have ten attributes. SNS accepts more, but then discards the message for SQS
+//! subscriptions with raw delivery. Nine are for the event's own headers. The tenth is for the
+//! headers that the relay adds, which share it as a JSON object if necessary. An event that fits
+//! therefore also fits as a resend or a dead letter.
 
 use std::borrow::Cow;
 

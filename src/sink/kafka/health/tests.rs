@@ -1,19 +1,17 @@
-//! Tests how `ProducerHealth` judges stalled partitions and failed *lookups* (metadata requests), and when it requests
+//! Tests how `ProducerHealth` judges stalled partitions and failed lookups, and when it requests
 //! new producers.
 //!
-//! `on_stall` takes a partition's leader, how long the partition has waited for an acknowledgement, and the time. A leader
-//! that neither acknowledges nor throttles anything is `Hanging` after 10 s. After 60 s it times out, and `replacement()`
-//! then returns a reason to replace the producers. If the leader acknowledges only other partitions, the waiting one is
-//! `Slow`, or `Starved` after 60 s. While the leader throttles, the partition stays `Slow`.
-//!
-//! `on_window_full` reports that the relay's window is full, which shortens a hanging leader's timeout to the socket
-//! timeout. Tests also call it to show that not even this replaces the producers of a leader that does not hang.
+//! `on_stall` takes a partition's leader, how long the partition has waited, and the time. The
+//! tests' times are chosen around `STALL_TIMEOUT` and `PROGRESS_TIMEOUT`. They also call
+//! `on_window_full`, to show that not even a full window replaces the producers of a leader that
+//! does not hang.
 
 use super::*;
 
 const LEADER: i32 = 1;
 const OTHER_LEADER: i32 = 2;
-/// The client's `socket.timeout.ms`. It lies between the limits of 10 s and 60 s, so that the tests can tell all three apart.
+/// The client's `socket.timeout.ms`. It lies between `STALL_TIMEOUT` and `PROGRESS_TIMEOUT`, so
+/// that the tests can tell all three apart.
 const SOCKET_TIMEOUT_SECONDS: u64 = 18;
 
 fn seconds(count: u64) -> Duration {
@@ -102,7 +100,6 @@ fn failed_lookups_replace_the_producer_only_if_brokers_answer_another_client() {
     assert!(was_unreachable && health.is_available());
 }
 
-/// During an outage, the relay *withdraws* the events in flight: it takes them back from the sink to park them.
 #[test]
 fn after_the_relay_withdraws_its_events_none_is_accepted_until_a_broker_answers() {
     let (mut health, _) = start();
@@ -113,8 +110,8 @@ fn after_the_relay_withdraws_its_events_none_is_accepted_until_a_broker_answers(
     assert!(health.resume() && health.accepts_events());
 }
 
-/// The events of a rejected batch are *suspects*, and *isolation* sends them one by one to find the cause. `on_suspects` takes
-/// how many remain and whether any of their partitions has an event in flight, and returns whether isolation is over.
+/// `on_suspects` takes how many suspects remain and whether any of their partitions has an event in
+/// flight, and returns whether isolation is over.
 #[test]
 fn isolation_ends_without_suspects_or_progress() {
     let initial_suspects = 5;
@@ -136,8 +133,8 @@ fn isolation_ends_without_suspects_or_progress() {
     }
 }
 
-/// A failure is *unexplained* if neither an event nor a topic has caused it. `on_unexplained_failure` returns how many such
-/// failures directly preceded this one, which determines the backoff before new producers are created.
+/// `on_unexplained_failure` returns how many such failures directly preceded this one, which
+/// determines the backoff before new producers are created.
 #[test]
 fn an_acknowledgement_resets_the_backoff() {
     let (mut health, _) = start();

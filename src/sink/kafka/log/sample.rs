@@ -1,9 +1,6 @@
 //! Reads complete Kafka records, with their values and all headers. `pgoutbox trace` reads a single record.
 //! `pgoutbox verify --migration` reads a sample of each topic's newest records, to compare what Debezium has written with
 //! what the relay would send.
-//!
-//! This extends `TopicLogs`, the reader for one cluster's topics, which holds the `properties` and `login` tokens for creating
-//! consumers. A *span* is the range of offsets to read from one partition.
 
 use std::sync::Arc;
 
@@ -106,7 +103,6 @@ impl TopicLogs {
             let client = consumer(&this.properties, this.login.as_deref())?;
             this.each_message(&client, &topic, &[span], |message| {
                 found = Some(WholeRecord::of(message));
-                // Stop after the first message.
                 false
             })?;
             Ok(found.filter(|record| record.offset == offset))
@@ -127,7 +123,6 @@ impl TopicLogs {
 
         let mut batch = Vec::new();
         let mut bytes = 0;
-        // The closure returns whether to keep reading.
         self.each_message(client, topic, &spans, |message| {
             // Timestamps need not ascend with offsets, so a span can include records outside the time range. They are skipped.
             if message.timestamp().to_millis().is_some_and(|time| !range.contains(time)) {

@@ -1,17 +1,5 @@
-//! Decides when the monitor *looks up* a topic, which requests its metadata, and how the answer changes the topic's gate.
-//!
-//! The *gate* says whether the topic accepts events, which it does only while `Open`. A new topic is `Unknown`, and one that went missing or
-//! rejects all writes is `Closed`. A healthy topic becomes `Stale` when it is *retired*: it is idle, and not looked up until its next event.
-//! A topic's `tracker` holds its gate, its partitions' leaders and the time of its last lookup. Its `usage` says whether it is in use,
-//! idle, deleted or retired.
-//!
-//! To *block* a topic is to report to the relay why it cannot be written to. A block with `Until::Cleared` lasts until the monitor lifts it,
-//! as when the topic opens. One with `Until::Acked(total)` lasts until the topic has acknowledged more events than that. A partition is
-//! *stalled* if an acknowledgement is overdue. It is then *suspended*, and accepts no events, while it lacks a leader or replicas.
-//!
-//! All topics share a pool of idempotent producers. A *replacement* returns their events in flight to the relay, and creates new producers
-//! with fresh metadata and sequence numbers, and a batch size that fits every topic. It is `Planned` if no failed delivery has caused it.
-//! A `ClientState` describes the current producers, and the monitor's `health` tracks the cluster and holds the request for a replacement.
+//! Decides when the monitor looks up a topic, and how the answer changes the topic's gate. The
+//! parent module has a table of the transitions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,12 +28,10 @@ const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 /// What a broker has answered about a topic.
 #[derive(Debug)]
 pub(in crate::sink::kafka) struct TopicAnswer {
-    /// The topic's gate, which says whether it accepts events, when the lookup began. The answer is ignored if the gate differs now.
+    /// The topic's gate when the lookup began. The answer is ignored if the gate differs now.
     pub gate: Gate,
     /// Whether a partition was stalled when the lookup began.
     pub was_stalled: bool,
-    /// The topic's partitions (`Exists`), or why there are none: it is being created (`Pending`), the broker returned an error for it
-    /// (`Refused`), or the sink could not create it (`CreationFailed`).
     pub found: Lookup,
     /// The topic's configuration on the broker, such as `min.insync.replicas`. It is empty if it was not needed, or cannot be read.
     pub settings: TopicSettings,
@@ -120,7 +106,6 @@ impl TopicMonitor {
 
     /// Closes and blocks the topic because of the error `code`. It accepts no events until a lookup opens it again.
     pub fn close(&mut self, topic: &mut LockedTopic<'_>, code: Code, now: Instant) {
-        // This is the total number of the topic's events that have been acknowledged so far.
         let acked = topic.state.acked();
         topic.state.tracker.close(code, acked, now);
 
@@ -147,7 +132,6 @@ impl TopicMonitor {
             return;
         }
 
-        // `size_limit` is the largest batch that the topic accepts, derived here from its `max.message.bytes` and `segment.bytes`.
         topic.state.size_limit.update_settings(SizeSettings::of(&answer.settings));
         let limit = topic.state.size_limit.bytes();
         // A limit below the producers' batch size requires new producers. A limit of 0 is ignored: no batch could satisfy it, and shrinking the
@@ -215,7 +199,7 @@ impl TopicMonitor {
         was_retired && !needs_new_producers
     }
 
-    /// Opens and unblocks the topic. Also *announces* its lanes: one report per lane tells the relay to send the events that wait there.
+    /// Opens and unblocks the topic, and announces its lanes.
     fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         topic.state.tracker.open(now);
         topic.state.suspended_partitions.clear();

@@ -1,18 +1,7 @@
 //! Decides whether the cluster as a whole is reachable, from whether its brokers answer metadata requests.
 //!
-//! A *lookup* requests one topic's metadata. Idle topics are not looked up, and a sink with no topic to look up sends a *probe* for the
-//! cluster's metadata instead. To *block* the sink is to report to the relay why nothing can be written to it.
-//!
-//! `monitor_shell` passes in the result of each request, and carries out the resulting actions. A failed lookup marks the
-//! sink as disconnected. The sink is also blocked if lookups keep failing, if a partition is *stalled* (its
-//! acknowledgement is overdue), or if an operator must fix the cause.
-//!
-//! The monitor's `health` records recent lookups, acknowledgements and throttling. Its `is_available` is false from the first failed lookup,
-//! whereas `is_unreachable` is true only once lookups have failed for 10 s. A [`ClientState`] describes the current producers, including
-//! their latest error.
-//!
-//! During an outage, the relay may *withdraw* the events in flight, which means that it takes them back in order to park them. The sink
-//! then replaces its producers, so that they cannot send those events later, and accepts no events until a broker has answered.
+//! A failed lookup marks the sink as disconnected. The sink is also blocked if lookups keep
+//! failing, if a partition is stalled, or if an operator must fix the cause.
 
 use std::time::Duration;
 
@@ -38,8 +27,8 @@ pub(in crate::sink::kafka) struct FailedLookup {
 }
 
 impl TopicMonitor {
-    /// Summarizes the cluster's health for the producer pool, which grows only while the cluster is healthy.
-    /// `is_connected` is the connection state that the sink currently reports to the relay.
+    /// Summarizes the cluster's health for the producer pool. `is_connected` is the connection
+    /// state that the sink currently reports to the relay.
     pub fn cluster_state(&self, is_connected: bool, now: Instant) -> ClusterState {
         if self.has_stall || !self.is_cluster_available(is_connected) {
             ClusterState::Degraded
@@ -55,7 +44,7 @@ impl TopicMonitor {
         is_connected && self.health.is_available()
     }
 
-    /// Records that a broker has answered a lookup or a probe, which ends any outage.
+    /// Records that a broker has answered a lookup or a cluster probe, which ends any outage.
     ///
     /// The outage is subtracted from the time that each partition has waited for an acknowledgement. The caller must carry out that action
     /// before it passes a topic's metadata to [`Self::on_topic_answer`], which would otherwise report those partitions as stalled.
@@ -87,14 +76,16 @@ impl TopicMonitor {
         self.disconnect(failure, client, now);
     }
 
-    /// Whether a sink that has no topic to look up must send a probe now: the cluster is unavailable, and the backoff after the last failed
-    /// request has ended. Without probes, such a sink would never notice that the brokers are back.
+    /// Whether a sink that has no topic to look up must send a cluster probe now: the cluster is
+    /// unavailable, and the backoff after the last failed request has ended. Without probes, such a
+    /// sink would never notice that the brokers are back.
     pub fn needs_probe(&self, is_connected: bool, now: Instant) -> bool {
         !self.is_cluster_available(is_connected) && now >= self.health.next_lookup(now)
     }
 
-    /// Treats a failed probe like a failed lookup if the sink has ever used a topic. Otherwise it reports nothing, because the
-    /// sink may belong to a standby relay, which does not read its sinks' reports.
+    /// Treats a failed cluster probe like a failed lookup if the sink has ever used a topic.
+    /// Otherwise it reports nothing, because the sink may belong to a standby relay, which does not
+    /// read its sinks' reports.
     pub fn on_probe_failed(
         &mut self,
         probe: FailedLookup,
@@ -124,7 +115,6 @@ impl TopicMonitor {
             return;
         }
 
-        // `resume` returns true only if the sink was refusing events after a withdrawal, and a broker has answered since.
         let has_resumed = self.health.resume();
         if has_resumed {
             // Remove any block of the whole sink, whose topic is `None`, regardless of the condition that would end it. A block that lasts until
@@ -159,7 +149,6 @@ impl TopicMonitor {
             || self.has_stall
             || failure.class() == FailureClass::Fixable
         {
-            // Block the whole sink until `on_broker_answered` clears the block.
             self.block(None, failure, Until::Cleared);
         }
     }

@@ -1,14 +1,8 @@
-//! Decides when the monitor *retires* a topic that gets no events. Until its next event, the sink then no longer requests the topic's
-//! metadata (a *lookup*), creates it if it is missing, or reports it to the relay as *blocked*, which means unwritable.
-//!
-//! A topic accepts events only while its *gate* is `Open`. Retirement sets the gate to `Stale` if the topic was healthy, and to `Unknown`
-//! otherwise. A topic's `tracker` holds its gate and its lookup schedule, and its `usage` says whether it is in use, idle or retired.
+//! Decides when the monitor retires a topic that gets no events. Until its next event, the sink
+//! then no longer looks the topic up, creates it if it is missing, or blocks it.
 //!
 //! A retired topic has nothing in flight. It keeps its lanes, its partition count and its last acknowledged offsets. Partitions may be added
 //! unnoticed meanwhile, which changes the partition of a key. The gate therefore opens again only after a lookup has checked the count.
-//!
-//! To *announce* a lane is to send `Report::Relane`, which makes the relay check again where the lane's events can go.
-//! `monitor_shell` calls [`TopicMonitor::retire_if_idle`] once per second for each topic that is not retired.
 
 use std::time::Duration;
 
@@ -35,7 +29,6 @@ const MIN_TOPICS_TO_RELEASE: usize = 100;
 impl TopicMonitor {
     /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
     pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
-        // This set holds the retired topics for which the current producers still keep state. `needs_new_producers` counts them.
         self.retired_in_producers.remove(&topic.index);
 
         // Entering the current gate again resets the topic's lookup schedule.
@@ -62,7 +55,6 @@ impl TopicMonitor {
             return;
         }
 
-        // `Deleted` means that a lookup has found the topic missing, and no event has arrived since.
         if topic.state.usage == TopicUsage::Deleted {
             self.retire(topic, Gate::Unknown, now);
             // If the topic is created again, the current idempotent producers would continue with the old topic's sequence numbers.
@@ -79,8 +71,7 @@ impl TopicMonitor {
             return;
         }
 
-        // `has_problem` covers a partition that is unavailable or whose acknowledgement is overdue, and a recent event that was too large.
-        // `blocks` has what is reported to the relay as blocked: `Some(name)` for a topic, and `None` for the whole sink.
+        // In `blocks`, `None` stands for the whole sink.
         let is_healthy = topic.state.tracker.gate == Gate::Open
             && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));

@@ -1,17 +1,8 @@
 //! Detects stalled partitions for the monitor, reports the cause, and reopens those that have recovered.
 //!
-//! A partition is *stalled* once an event has waited `STALL_TIMEOUT` (10 s) for its acknowledgement. Its leader is *silent* if it has
-//! neither acknowledged nor throttled anything for that long. A stall normally *times out* after `PROGRESS_TIMEOUT` (60 s) of silence.
-//! The sink's producers are then *replaced* with new ones, and their events in flight are purged and returned to the relay.
-//!
-//! To *block* a topic is to report to the relay why it cannot be written to. Each block has an `Until`, the condition that ends it.
-//! `Report::Relane` makes the relay check again whether a partition accepts its queued events.
-//!
-//! Once per second, `monitor_shell` samples every topic with `observe_topic`, and passes the samples to `on_observed`.
-//! The cause of a stall is determined later, by `explain_stall`, when the topic's metadata has been fetched again.
-//!
-//! A topic's `tracker` knows how long its partitions have waited. The monitor's `health` judges the brokers, and holds any
-//! request to replace the producers, which is `Planned` if they have not failed. `ClientState` describes those producers.
+//! The shell samples every topic with `observe_topic`, and passes the samples to `on_observed`. The
+//! cause of a stall is determined later, by `explain_stall`, when the topic has been looked up
+//! again. The monitor's `health` judges the leaders, and decides when a stall has timed out.
 
 use std::collections::BTreeMap;
 
@@ -94,8 +85,9 @@ impl TopicMonitor {
         }
         self.has_stall = !stall_ages.is_empty();
 
-        // A leader at its connection limit serves some producers and refuses the others, so it never looks silent. With several producers,
-        // `on_stall_in_pool` therefore requests a replacement once a stall has lasted too long, even if the leader is not silent.
+        // A leader at its connection limit serves some producers and refuses the others, so it
+        // never looks silent. With several producers, a stall can therefore time out even if the
+        // leader is not silent.
         if client.has_several_producers
             && let Some(longest) = stall_ages.values().max()
         {
@@ -126,8 +118,9 @@ impl TopicMonitor {
         self.report(unblocked);
     }
 
-    /// Reports why a topic that still accepts events is stalled. A stalled partition without a leader or enough in-sync replicas is *suspended*:
-    /// it accepts no more events. Replacing the producers then returns its events to the relay, which frees capacity for other partitions.
+    /// Reports why a topic that still accepts events is stalled. A stalled partition without a
+    /// leader or enough in-sync replicas is suspended. Replacing the producers then returns its
+    /// events to the relay, which frees capacity for other partitions.
     pub(super) fn explain_stall(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -152,7 +145,6 @@ impl TopicMonitor {
         // Report the unavailable partition with the lowest number. If all are available, their leaders are at fault.
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request_replacement(Replacement::Planned);
-            // Attach the remediation, which tells the operator to start the brokers that are down.
             let failure = failure.fix(self.error_context.start_brokers_fix(topic.name));
             // The block lasts until `reopen_partitions` clears it.
             self.block(Some(topic.name), failure, Until::Cleared);
@@ -211,8 +203,8 @@ impl TopicMonitor {
             self.report(reports.collect());
         }
 
-        // `Until::Progressing` ends the block once no partition is stalled, and either more events are acknowledged or none is in flight.
-        // `stall.acked` is the topic's total at the sample that found the stall, so an acknowledgement since that sample counts as progress too.
+        // `stall.acked` is the topic's total at the sample that found the stall, so an
+        // acknowledgement since that sample counts as progress too.
         let until = if topic.state.suspended_partitions.is_empty() {
             Until::Progressing(stall.acked)
         } else {

@@ -1,27 +1,10 @@
 //! Tests how the topic monitor reacts to missing topics, stalled partitions and cluster outages.
 //!
-//! [`MonitorFixture`] simulates a cluster with one topic. Its `leaders` hold the broker ID of each partition's leader, and
-//! `send` and `acknowledge` take a partition number. A partition is *stalled* after 10 s without an acknowledgement.
-//! A topic is *open* while it accepts events, and `send` returns whether the event was accepted.
-//! The monitor learns about the topic from *lookups*, which are metadata requests. It repeats them at least every 5 s while the topic has a
-//! problem. `with_partitions` starts before the first lookup, and `with_open_partitions` after it.
-//!
-//! The monitor can have the producers replaced, which returns their events in flight to the relay. `replacements` lists the reason each time:
-//! `TimedOut` after a stall of 60 s or more, or `Planned` if the producers have not failed. `cluster_state` is `Degraded` during a stall.
-//! `take_reports` returns these labels:
-//!
-//! | Label | Report to the relay |
-//! |---|---|
-//! | An error code | The topic or the sink is blocked for this reason |
-//! | `unblocked` | That block has ended |
-//! | `announced` | The topic accepts events, and its partitions are known |
-//! | `relane` | One partition accepts events again |
-//! | `stalled` | A stalled partition's leader is *silent*: it acknowledges nothing for any partition |
+//! [`MonitorFixture`] simulates a cluster with one topic, and its `take_reports` explains the
+//! labels of the reports. `send` and `acknowledge` take a partition number. `with_partitions`
+//! starts before the first lookup, and `with_open_partitions` after it.
 //!
 //! The error code `NO_PROGRESS` means a stall that the metadata does not explain, and `_TIMED_OUT` that no broker answers lookups.
-//!
-//! Of the submodules, `fixture` is the simulated cluster, `histories` tests random sequences of faults, and `retirement` tests how an idle
-//! topic stops being monitored.
 
 mod fixture;
 mod histories;

@@ -1,15 +1,14 @@
 //! Models how long a cluster remembers an idempotent producer, and derives limits on the age of records from that.
 //!
-//! Kafka forgets a producer once the timestamp of its last record is older than `producer.id.expiration.ms`. It then
-//! accepts any sequence number, so a batch could overtake one that failed. `pipelining`, which allows several batches in
-//! flight per partition, avoids this with two limits that leave a wide safety margin:
+//! The parent module explains how a broker that has forgotten a producer can reorder its batches.
+//! Two limits prevent that, with a wide safety margin:
 //!
 //! - A record is *old* after a quarter of the expiry. No further batch is sent behind it.
 //! - A record is *stale* after half of the expiry. The batches that are still in flight behind it are purged.
 
 const MINUTE_MS: i64 = 60_000;
-/// The shortest expiry that allows pipelining. A shorter one leaves too little margin for clock skew, and for the check
-/// for stale batches, which runs only once a minute.
+/// The shortest expiry that allows pipelining. A shorter one leaves too little margin for clock
+/// skew, and for the check for stale batches, which runs only periodically.
 const MIN_TRUSTED_EXPIRY_MS: i64 = 20 * MINUTE_MS;
 /// A longer expiry is treated as this long when the age limits are derived. A long value cannot be relied on: it may be Kafka's default, which
 /// the sink has merely assumed, or an operator may lower the setting while the relay runs.

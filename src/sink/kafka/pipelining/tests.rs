@@ -1,14 +1,7 @@
 //! Tests when a partition may have several batches in flight, and which delivery reports are trusted.
 //!
-//! A broker forgets a producer once its last record is older than the *expiry*, and then no longer enforces the order of
-//! batches. A record is *old* after a quarter of the expiry: the events behind it are *held*, and *released* to librdkafka
-//! one batch at a time. Several batches in flight become *stale* after half of the expiry, and must then be purged.
-//!
-//! A report proves nothing if its verdict is `NoOffset` (librdkafka has only inferred the delivery) or `BehindUndelivered`
-//! (the event may have overtaken an earlier one). With an `Unpredictable` expiry, a producer can be forgotten at any time.
-//!
-//! `UNKNOWN_OFFSET` (-1) is what a broker answers if it gives no offset. If it does so for a partition's very first event, it is taken to
-//! omit all offsets, and its reports count as `DeliveredAtUnknownOffset`. From any other broker, -1 yields `NoOffset`.
+//! The parent module explains the two rules, and `expiry` defines when a record is old or stale.
+//! `ReportVerdict` lists what a report can prove.
 
 use super::ReportVerdict::{BehindUndelivered, Delivered, DeliveredAtUnknownOffset, NoOffset};
 use super::*;

@@ -4,10 +4,11 @@
 //! that queue. With merged requests, the *needed* requests follow from the bytes in flight, so only a large backlog queues. Without them,
 //! each partition with events in flight needs a request of its own.
 //!
-//! The size doubles while requests queue, returns to its old value if that did not help, and halves when the pool is idle. The load is
-//! measured in consecutive *periods*, and a decision is made at the end of each. The pool supplies the samples and the time, and carries
-//! out the resizes. A resize connects a whole new set of producers, stops sending until nothing is in flight, and then switches to them.
-//! It is *abandoned* if it cannot complete. New producers are measured only after a short *warm-up*.
+//! The size doubles while requests queue, returns to its old value if that did not help, and halves
+//! when the pool is idle. The load is measured in consecutive *periods*, and a decision is made at
+//! the end of each. The pool supplies the samples and the time, and carries out the resizes. A
+//! resize is *abandoned* if it cannot complete. New producers are measured only after a short
+//! *warm-up*.
 //!
 //! | State | Condition | Next state |
 //! |---|---|---|
@@ -291,8 +292,8 @@ impl Scaling {
         }
     }
 
-    /// Whether the producers may be *renewed* now: exchanged for the same number of new ones, for example to apply other properties. This
-    /// waits until the cluster is healthy, no growth is being evaluated or undone, and the backoff has ended.
+    /// Whether the producers may be exchanged for the same number of new ones now. This waits until
+    /// the cluster is healthy, no growth is being evaluated or undone, and the backoff has ended.
     pub(super) fn may_renew(&self, cluster: ClusterState, now: Instant) -> bool {
         cluster == ClusterState::Healthy
             && matches!(self.state, ScalingState::Steady)

@@ -1,18 +1,11 @@
 //! Tests the producer pool's invariants under random histories, and the sizes that it chooses under simulated load.
 //!
-//! The pool's *size* is its number of producers. A resize connects new producers, and *drains* the old ones by waiting for
-//! their events in flight. It is *abandoned* if either step fails. A *renewal* is a resize to the same size. A *replacement*
-//! does not wait: it discards the events in flight, closes the producers, and creates new ones after a backoff.
+//! The model ignores `Command::WithdrawStalled`.
 //!
-//! New producers are announced by a *reset* report, which the relay must take from the sink's mailbox before it sends again. The relay then
-//! repeats its unacknowledged events, and begins a *slow start*: one event per partition, until that one is acknowledged.
-//!
-//! To park events, the relay *withdraws* them from the sink. `Command::Withdraw` takes back all that are in flight, after which the sink
-//! accepts none until a broker answers. `WithdrawStalled` concerns only those of a hanging broker, and the model ignores it.
-//!
-//! `model.step(500, 1)` lets 500 ms pass and acknowledges one event. `lane(0, 0)` is the lane of the first topic's first partition.
-//! `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000 ticks, which is 20 s. `Assignment::new(n)` is the part of a pool
-//! that maps partitions to its `n` producers. The submodule `slow_broker` tests growth with a more detailed model of slow writes.
+//! `model.step(500, 1)` lets 500 ms pass and acknowledges one event. `lane(0, 0)` is the lane of
+//! the first topic's first partition. `run_load(2000, 60, …)` keeps 60 partitions busy for 2,000
+//! ticks, which is 20 s. The submodule `slow_broker` tests growth with a more detailed model of
+//! slow writes.
 
 mod slow_broker;
 
@@ -26,8 +19,7 @@ use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS_TO_GROW};
 use super::*;
 use crate::sink::kafka::partition::{self, lane};
 
-/// What the driver observes when nothing is wrong. `SlowStart` is the relay's normal way of sending, and `has_connected` is `None` because
-/// no resize is connecting new producers.
+/// What the driver observes when nothing is wrong, and no resize is in progress.
 const HEALTHY: Observation = Observation {
     replacement: None,
     accepts_events: true,
@@ -109,7 +101,6 @@ impl Model {
     fn send(&mut self, partition: u32, leader: i32) {
         let topic_index = 0;
         let lane = lane(topic_index, partition);
-        // `admit` returns the index of the partition's producer, or `None` if the pool declines the event.
         let Some(producer) = self.pool.admit(lane, leader, self.reports_taken) else {
             self.is_relay_waiting = true;
             return;
@@ -173,8 +164,6 @@ impl Model {
                 self.connecting = None;
                 self.abandoned_resizes += 1;
             }
-            // The sink reports that the relay may send again, to the same producers. `open` makes the pool accept events as soon as the
-            // relay has taken the report with this number.
             Action::Resume => {
                 assert!(self.observed.accepts_events);
                 self.last_report += 1;
@@ -403,8 +392,9 @@ fn the_bytes_in_flight_follow_a_partition_to_its_new_leader() {
 #[test]
 fn a_pool_of_one_producer_does_not_grow_while_its_latency_is_low() {
     let grows = |capacity| !Model::with_max_size(8).run_load(2000, 60, capacity).sizes.is_empty();
-    // The pool grows only at a latency of 40 ms or more. If the broker completes 15 of the 60 requests per tick, the other 45 need three
-    // more ticks, or 30 ms. If it completes 10, the other 50 need 50 ms.
+    // The pool grows only at `MIN_LATENCY_TO_GROW` or more. If the broker completes 15 of the 60
+    // requests per tick, the other 45 need three more ticks, or 30 ms. If it completes 10, the
+    // other 50 need 50 ms.
     assert!(!grows(|size| size * 15));
     assert!(grows(|size| size * 10));
 }
@@ -448,7 +438,7 @@ fn a_stalled_drain_is_abandoned() {
         model.run_load(1, 60, linear_capacity);
     }
 
-    // The broker acknowledges nothing for 1.1 s, and a drain tolerates only 1 s of silence.
+    // The broker acknowledges nothing for 1.1 s, which is longer than `MIN_SILENCE`.
     model.run_load(110, 60, |_| 0);
     assert!(model.sizes.is_empty());
     assert_eq!(model.abandoned_resizes, 1);
@@ -499,14 +489,13 @@ fn neither_idleness_nor_many_topics_shrink_the_pool_below_its_minimum() {
 #[test]
 fn the_pool_restarts_at_its_minimum_after_an_outage() {
     let mut model = model_with_min_size(3);
-    // During an outage, the relay withdraws its events in flight in order to park them.
     model.observed.replacement = Some(Replacement::Withdrawn);
     model.run_load(100, 0, linear_capacity);
     assert_eq!(model.sizes, [3]);
 }
 
-/// A broker's connection limit can cause a timeout, so the pool restarts with one producer, even below its minimum. It then tries to resize
-/// to the minimum, and retries 15 s after a failure.
+/// A broker's connection limit can cause a timeout, so the pool restarts with one producer, even
+/// below its minimum. It then tries to resize to the minimum, and retries after a backoff.
 #[test]
 fn after_a_timeout_the_pool_returns_to_its_minimum_once_the_producers_can_connect() {
     let mut model = model_with_min_size(3);
@@ -532,7 +521,6 @@ fn a_renewal_waits_for_the_events_in_flight() {
     }
     assert!(model.sizes.is_empty());
 
-    // Acknowledge the event.
     model.step(5, 1);
     assert_eq!(model.sizes, [1]);
 }

@@ -21,7 +21,6 @@ struct EndpointRefusal {
 pub(super) async fn fetch_token(client: &OidcClient) -> Result<Token, Failure> {
     let OidcClient { url, id, secret, scope, tls } = client;
     let credentials = Credentials::Password { username: id.clone(), password: secret.clone() };
-    // A `Peer` is an HTTP server to send requests to. Its `name` is how error messages refer to it.
     let endpoint = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
     let mut form = vec![("grant_type", "client_credentials")];
     if let Some(scope) = scope.as_deref() {

@@ -1,13 +1,9 @@
 //! Tests the RabbitMQ state machine against models of the relay, the sink's driver and the broker.
 //!
-//! A *delivery* is one event that the relay has given to the sink. Each must end with exactly one outcome, or with a
-//! *reset*, the report that tells the relay to enqueue all unsettled deliveries again. An outcome may be an acknowledgement
-//! only if the broker has stored the message.
+//! Each delivery must end with exactly one outcome, or with a reset. An outcome may be an
+//! acknowledgement only if the broker has stored the message.
 //!
-//! The relay asks `PublishState::admit` for room before it adds a message to its batch, and hands the batch to `accept`.
-//! Both get the number of reports that the relay has taken from the mailbox, and refuse messages until it has seen the last
-//! reset. Messages normally share one channel. A *probe* is a single message on a separate channel, which tests a
-//! destination. With *pipelining*, a key may have several messages in flight.
+//! In a pipelined model, a key may have several messages in flight.
 
 use std::collections::BTreeSet;
 
@@ -142,7 +138,6 @@ impl Model {
             }
             let mut actions = Vec::new();
             self.state.next_actions(self.now, &mut actions);
-            // The callback moves the pending reports to the mailbox, and returns the sequence number of the last one.
             self.state.flush(|reports| {
                 self.mailbox.append(reports);
                 self.reports_taken + self.mailbox.len() as u64
@@ -275,7 +270,6 @@ impl Model {
             }
             (Step::Wait(seconds), _) => {
                 self.now += Duration::from_secs(seconds);
-                // A tick makes the sink check its timeouts. It carries the server's address for error messages.
                 BrokerEvent::Tick("broker".to_owned())
             }
             _ => return None,
@@ -333,7 +327,8 @@ impl Model {
     /// Restores the connection, and acknowledges every message that can still be in flight.
     fn recover_and_drain(&mut self) {
         self.run([Step::Seal, Step::Recover(true), Step::Unblock, Step::RetryNow]);
-        // Each round completes at least one message, whether it is on the shared channel or in a probe.
+        // Each iteration completes at least one message, whether it is on the shared channel or in
+        // a probe.
         for _ in 0..=MAX_IN_FLIGHT {
             self.run([Step::Ack(0), Step::EndProbe(PROBE_ACKNOWLEDGED), Step::TakeReports]);
         }
@@ -426,8 +421,9 @@ fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
 
 #[test]
 fn a_stop_waits_for_confirms_until_its_deadline() {
-    // The stop has a deadline of 10 s, of which the sink reserves 1.2 s for closing the connection. It therefore still waits for the
-    // confirm after 1 s, and has given up after 9 s. An ack lets it exit at once.
+    // The stop has a deadline of 10 s, of which the sink reserves `CLOSE_TIME` for closing the
+    // connection. It therefore still waits for the confirm after 1 s, and has given up after 9 s.
+    // An ack lets it exit at once.
     for (step, exits) in [(Step::Wait(1), false), (Step::Wait(9), true), (Step::Ack(0), true)] {
         let mut model = Model::without_pipelining();
         let mut actions = Vec::new();

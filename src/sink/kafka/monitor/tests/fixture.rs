@@ -1,9 +1,7 @@
 //! Runs a topic monitor against a simulated cluster with one topic, for the monitor's tests.
 //!
-//! The fixture takes the place of `monitor_shell`, the relay and the brokers, and its clock advances in whole seconds.
-//! A *lookup* requests the topic's metadata. An idle topic is *retired*: it is not monitored until its next event.
-//! A partition is *stalled* if an acknowledgement is overdue. The topic's `tracker` measures those waits and schedules its lookups.
-//! The monitor can ask for the producers to be *replaced* with new ones, which returns their events in flight to the relay.
+//! The fixture takes the place of `monitor_shell`, the relay and the brokers, and its clock
+//! advances in whole seconds.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -126,7 +124,6 @@ impl MonitorFixture {
         }
     }
 
-    /// Returns the monitor's verdict on the cluster: healthy, throttled, or degraded by a stall or an outage.
     pub(super) fn cluster_state(&self) -> ClusterState {
         self.monitor.cluster_state(self.is_connected, self.now)
     }
@@ -135,12 +132,12 @@ impl MonitorFixture {
     ///
     /// | Label | Meaning |
     /// |---|---|
-    /// | An error code | The topic or the sink is blocked, which means unwritable, for this reason |
+    /// | An error code | The topic or the sink is blocked for this reason |
     /// | `unblocked` | That block has ended |
     /// | `announced` | The relay is told that the topic accepts events, and which partitions it has |
     /// | `changed` | The topic's partition count has changed |
-    /// | `relane` | The relay must ask the sink again which lane the events of one lane belong in, and whether it is open |
-    /// | `stalled` | A stalled partition's leader acknowledges nothing |
+    /// | `relane` | One lane is announced |
+    /// | `stalled` | A stalled partition's leader is silent |
     /// | `room` | The relay may again offer an event that the sink has declined |
     pub(super) fn take_reports(&mut self) -> Vec<String> {
         self.reports.dedup();
@@ -190,7 +187,6 @@ impl MonitorFixture {
 
         let state = self.topic.lock();
         TopicAnswer {
-            // The gate says whether the topic accepts events. The monitor ignores an answer if the gate has changed since the lookup began.
             gate: state.tracker.gate,
             was_stalled: state.tracker.stall.is_some(),
             found,
@@ -228,7 +224,6 @@ impl MonitorFixture {
                 }
                 MonitorAction::Announce { .. } => self.reports.push("announced".to_owned()),
                 MonitorAction::DeductOutage(outage) => {
-                    // The duration of a cluster outage must not count towards a partition's stall.
                     self.topic.lock().tracker.deduct_outage(outage, self.now);
                 }
                 MonitorAction::Retire(_) => {

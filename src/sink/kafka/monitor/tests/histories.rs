@@ -26,7 +26,7 @@ fn the_monitor_recovers_from_any_history_of_faults() {
             }
         }
 
-        // Repair the cluster, and keep sending for longer than the monitor's longest backoff, which is 60 s.
+        // Repair the cluster, and keep sending for longer than the monitor's longest backoff.
         fixture.is_reachable = true;
         fixture.leaders = vec![1, 2];
         for _ in 0..90 {
@@ -65,8 +65,8 @@ fn run_checked_second(fixture: &mut MonitorFixture, seed: u64) {
     let was_open = [0, 1].map(|partition| fixture.topic.lock().accepts_events(partition));
     fixture.run_seconds(1);
     let reports = fixture.take_reports();
-    // The fixture names each report with a word. "announced" tells the relay that the whole topic accepts events again, and "relane"
-    // that one partition does.
+    // "announced" tells the relay that the whole topic accepts events again, and "relane" that one
+    // partition does.
     let is_announced = reports.iter().any(|it| it == "announced" || it == "relane");
 
     let state = fixture.topic.lock();

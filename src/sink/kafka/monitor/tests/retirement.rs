@@ -1,23 +1,11 @@
-//! Tests when the monitor *retires* a topic, which means that it stops monitoring it, and what happens at the next event.
+//! Tests when the monitor retires a topic, and what happens at the topic's next event.
 //!
-//! A healthy topic is retired after 60 s without an event. One that is *blocked*, which means reported to the relay as unwritable, is retired
-//! after 600 s. A *lookup* requests the topic's metadata, which the fixture does every 20 s while the topic is healthy. A topic is *open*
-//! while it accepts events. `with_partitions` starts before the first lookup, and `with_open_partitions` after it.
+//! The waits are chosen around `IDLE_TIMEOUT` for a healthy topic, `BLOCKED_IDLE_TIMEOUT` for a
+//! blocked one, and the fixture's `REFRESH_INTERVAL`. `MonitorFixture::take_reports` explains the
+//! labels of the reports. Every retirement reports `room`.
 //!
-//! `fixture.leaders` has one broker ID per partition, and is empty if the topic is missing. `send` offers an event to a partition, and
-//! returns whether it was accepted. `take_reports` returns these labels:
-//!
-//! | Label | Meaning |
-//! |---|---|
-//! | An error code | The topic is reported as blocked for this reason |
-//! | `relane` | A lane is *announced* with `Report::Relane`, which makes the relay reassign the lane's events |
-//! | `announced` | The topic accepts events, and all its lanes are announced |
-//! | `changed` | The partition count has changed |
-//! | `room` | The relay must offer again any event that the sink has declined. Every retirement reports this |
-//!
-//! `fixture.replacements` has the reason for each replacement of the producers with new ones, where `Planned` means that nothing has
-//! failed. A topic's `partition_counters` has one entry per partition in use. Its `pending_count` is a changed partition count that waits
-//! for the relay's next session, because it would move keys that may have events in flight.
+//! `fixture.leaders` has one broker ID per partition, and is empty if the topic is missing. A
+//! topic's `partition_counters` has one entry per partition in use.
 
 use std::time::Duration;
 
@@ -85,7 +73,7 @@ fn producers_that_cannot_use_a_new_partition_count_are_replaced_before_the_topic
 #[test]
 fn a_lower_partition_count_is_announced_to_the_lanes_of_the_removed_partitions() {
     let mut fixture = fixture_with_retired_topic();
-    // The reports to the relay are numbered. The sink assigns events to partitions only once the relay has read the report that announced
+    // The sink assigns events to partitions only once the relay has read the report that announced
     // the partition count. Pretend that report 1 has announced the old count.
     let report_number = 1;
     fixture.topic.lock().announcement_number = Some(report_number);
@@ -134,7 +122,7 @@ fn a_topic_that_was_deleted_while_retired_gets_new_producers() {
     let mut fixture = fixture_with_retired_topic();
     fixture.leaders.clear();
     fixture.send(0);
-    // Wait well beyond the 5 s for which a missing topic is tolerated before it is reported.
+    // Wait well beyond the time for which a missing topic is tolerated before it is reported.
     fixture.run_seconds(15);
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
@@ -152,7 +140,7 @@ fn a_deleted_idle_topic_is_retired_without_a_block() {
 #[test]
 fn a_deleted_topic_that_a_route_names_without_placeholders_stays_blocked() {
     let mut fixture = MonitorFixture::with_open_partitions(1);
-    // `Literal` marks a topic that a route names without placeholders. It is never retired, not even after 600 s.
+    // A topic that a route names without placeholders is never retired.
     fixture.topic.lock().usage = TopicUsage::Literal;
     fixture.leaders.clear();
     fixture.run_seconds(700);
@@ -178,7 +166,8 @@ fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
 #[test]
 fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     let mut monitor = fixture_with_retired_topic().monitor;
-    // The argument is the number of active topics. Even with none, one retired topic is too few, because the minimum is 100.
+    // The argument is the number of active topics. Even with none, one retired topic is fewer than
+    // `MIN_TOPICS_TO_RELEASE`.
     assert!(!monitor.needs_new_producers(0));
 
     // Pretend that 200 topics were retired since the current producers were created.

@@ -1,11 +1,8 @@
 //! Runs the pool against a model of the relay's slow start, librdkafka's request queue, and a broker with slow writes.
 //!
-//! The pool's *size* is its number of producers. A resize first *drains* the old producers by waiting for their events in
-//! flight. It then resets the relay to its *slow start*, in which a partition sends one event and awaits its
-//! acknowledgement before it sends more. A reset also makes the relay repeat any unacknowledged events.
-//!
-//! The model is that of `merge_requests: false`. Each request carries the events of one partition, and a producer has at most
-//! `MAX_IN_FLIGHT` (five) requests in flight, so more producers serve more partitions at once.
+//! The model is that of `merge_requests: false`. Each request carries the events of one partition,
+//! and a producer has at most `MAX_IN_FLIGHT` requests in flight, so more producers serve more
+//! partitions at once.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,9 +20,8 @@ use crate::sink::kafka::pool::{Action, Observation, Pool};
 const TICK: Duration = Duration::from_millis(10);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 const MAX_POOL_SIZE: usize = 8;
-/// A real sink announces a reset to the relay in a numbered report, and its pool accepts no events until the relay has read that report.
-/// `Pool::open` takes the number of that report, and `Pool::admit` takes how many the relay has read. This model has no reports, so it
-/// passes 0 to both, and the pool accepts events at once.
+/// The report number for `Pool::open` and `Pool::admit`. This model has no mailbox, so it passes 0
+/// to both, and the pool accepts events immediately.
 const NO_REPORTS: u64 = 0;
 
 /// The undelivered events of one partition. An event is represented by its commit time.
@@ -143,7 +139,7 @@ impl SlowBrokerModel {
             while !partition.in_relay.is_empty()
                 && (partition.has_ended_slow_start || partition.unacknowledged == 0)
             {
-                // Ask for the index of the partition's producer, which is `None` during a drain. The broker `LEADER` leads every partition.
+                // The pool declines the event during a drain.
                 let Some(producer) = self.pool.admit(lane_of(index), LEADER, NO_REPORTS) else {
                     return;
                 };
@@ -185,7 +181,6 @@ impl SlowBrokerModel {
 
     fn step_pool(&mut self) {
         let is_connected = self.connecting.is_some_and(|(_, at)| self.now > at);
-        // `HEALTHY` describes a cluster that accepts events. `Some(true)` says that the new producers have connected.
         let observed = Observation { has_connected: is_connected.then_some(true), ..HEALTHY };
         match self.pool.step(observed, self.now) {
             Action::Wait(_) => {}
@@ -240,8 +235,9 @@ fn a_drain_has_time_for_one_request_per_partition() {
     assert_eq!(model.sizes, [2, 4, 8]);
 }
 
-/// The pool does not resize while the brokers seem to have stopped acknowledging. On a fast cluster, it assumes such an outage after 1 s
-/// without an acknowledgement. Here every write takes 1.2 s, so the pool grows only if that limit rises with the measured latency.
+/// The pool does not resize while the brokers seem to have stopped acknowledging. On a fast
+/// cluster, it assumes such an outage after `MIN_SILENCE` without an acknowledgement. Here every
+/// write takes 1.2 s, so the pool grows only if that limit rises with the measured latency.
 #[test]
 fn a_write_of_more_than_a_second_is_not_an_outage() {
     let mut model = SlowBrokerModel::new(48, |_| 1200);
