@@ -1,8 +1,8 @@
 //! Provides the network code that sources, sinks and commands share: TLS, outgoing HTTP, password lookups,
 //! AWS logins, schema registries and the export of OpenTelemetry spans.
 //!
-//! `command` runs the external commands that print a password or token, `system_roots` loads the system's CA certificates, and `registry`
-//! is the client for schema registries.
+//! `command` runs the external commands that print a password or token, and `system_roots` loads
+//! the system's CA certificates.
 
 pub mod tls;
 pub mod system_roots;

@@ -1,7 +1,9 @@
 //! Creates the IAM tokens with which the Kafka sink logs in to Amazon MSK, and the PostgreSQL client to RDS.
 //!
-//! A token is a presigned URL, which this process signs. Credentials are looked up for each login, so nothing is
-//! cached that could expire. The SQS and SNS sinks instead sign every request, with a [`Signer`] from their [`CredentialCache`].
+//! A token is a presigned URL, which this process signs. A *credential lookup* gets credentials
+//! from a *provider* of AWS's SDK, such as the environment, a profile or the instance's role. Each
+//! login has its own lookup, so nothing is cached that could expire. The SQS and SNS sinks instead
+//! sign every request, with a [`Signer`] from their [`CredentialCache`].
 //!
 //! [`identity`] looks up the credentials with AWS's SDK, for which [`connector`] is the HTTP client and [`session_name`] supplies the
 //! name of an STS role session. [`container`] fetches the credentials of an ECS or EKS container without the SDK.
@@ -147,7 +149,7 @@ mod tests {
         ] {
             let Identity { credentials, region } = identity(session_token, NO_EXPIRY);
             let url = format!("https://example.amazonaws.com/{query}");
-            // The test vectors are valid for an hour, and our tokens for 15 minutes.
+            // The test vectors are valid for an hour, which is longer than our tokens.
             let hour = 4 * TOKEN_LIFETIME;
             let url = signature::presign(
                 &url,
@@ -189,7 +191,8 @@ mod tests {
         ] {
             assert!(url.contains(part), "{url}");
         }
-        // A token is valid for 15 minutes, unless its credentials expire sooner, as they do in the second case.
+        // A token is valid for `TOKEN_LIFETIME`, unless its credentials expire sooner, as they do
+        // in the second case.
         assert_eq!(expires, unix_time(SIGNED_AT_SECONDS + 900));
         let (_, expires) = sign_msk_token(
             &identity(NO_SESSION_TOKEN, Some(unix_time(SIGNED_AT_SECONDS + 60))),

@@ -35,9 +35,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct SpanExport(oneshot::Receiver<()>);
 
 impl SpanExport {
-    /// Starts the exporter's thread, without connecting to the collector, and returns its queue and its handle.
-    /// Returns `None` unless the environment enables the export and a route has `trace_context`, the setting that names the column with
-    /// the application's trace context.
+    /// Starts the exporter's thread, without connecting to the collector, and returns its queue and
+    /// its handle. Returns `None` unless the environment enables the export and a route has
+    /// `trace_context`.
     pub fn start(
         config: &Config,
         metrics: &SpanMetrics,

@@ -8,6 +8,9 @@
 //! The ID is fetched once, before the first event. An event that is sent twice therefore has the same prefix both times. That also holds
 //! across a restart, if the configuration names a fixed version of the schema.
 //!
+//! The module `crate::schema` defines the terms, such as schema setting, primary version, fallback
+//! and refresh.
+//!
 //! - `context` parses the names of Confluent's schema contexts.
 //! - `rules` reads a version's rules, such as those for encryption.
 //! - `client` sends the requests to a Confluent or Apicurio registry.

@@ -4,8 +4,7 @@
 //! Each new configuration reads its certificate files again. Only the system's CAs for HTTP clients are cached, in the submodule
 //! `system`. A parameter named `setting` is the configuration key of a file, for use in messages.
 //!
-//! The submodule `pinned` has a verifier that trusts one given server certificate, whatever its issuer. CLI commands use it to reach
-//! the relay's HTTP endpoint.
+//! The submodule `pinned` has a verifier that trusts one given server certificate.
 
 mod pinned;
 mod system;
@@ -108,8 +107,8 @@ pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'
 
 /// Reads `files`, and builds a client's configuration.
 ///
-/// `files.pinned` names a server certificate that is trusted in addition to the CAs, whatever its issuer and host names. CLI commands set
-/// it to the certificate of the relay's HTTP endpoint when they query a running relay.
+/// `files.pinned` names a server certificate that is trusted in addition to the CAs, whatever its
+/// issuer and host names.
 pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,

@@ -6,8 +6,8 @@
 //! | Close to their expiry | Uses them, and starts a lookup. If that fails, they stay in use |
 //! | Missing, expired or rejected by AWS | Waits for a lookup, or during a backoff gets the result of the last one |
 //!
-//! A *lookup* gets credentials from a *provider* of the AWS SDK, such as the environment, a profile or the instance's role.
-//! One lookup runs at a time. It has a task of its own, so that a request's timeout does not cancel it.
+//! One credential lookup runs at a time. It has a task of its own, so that a request's timeout does
+//! not cancel it.
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often credentials without an expiry are read again, because their file may have been rewritten.
 const REFRESH_INTERVAL_WITHOUT_EXPIRY: Duration = Duration::from_secs(15 * 60);
 
-/// The delay after a lookup that failed, or that a rejection caused.
+/// The delay after a lookup that failed, or that was started because AWS rejected the credentials.
 const LOOKUP_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 
@@ -88,7 +88,8 @@ impl CredentialCache {
         }
     }
 
-    /// Starts a lookup if it `is_needed`, unless one is running or the backoff has not passed.
+    /// Starts a lookup if `is_needed` returns true, unless one is running or the backoff has not
+    /// passed.
     fn start_lookup_if(&self, reason: LookupReason, is_needed: impl Fn(&CacheState) -> bool) {
         let has_begun =
             self.state.send_if_modified(|state| is_needed(state) && state.try_begin_lookup());

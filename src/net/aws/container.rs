@@ -81,7 +81,6 @@ impl ContainerEndpoint {
         let response = sending.await.map_err(failed)?;
         let status = response.status();
         if !status.is_success() {
-            // A transient failure ends by itself, whereas a fixable one needs an operator.
             let failure = if is_temporary(status) { Failure::transient } else { Failure::fixable };
             return Err(failure(format!("{ERROR_CONTEXT}: HTTP status {status}")));
         }

@@ -2,8 +2,6 @@
 //!
 //! The credentials come from the SDK's default credential chain. If `aws_iam` names a role, they are then used to
 //! assume that role.
-//!
-//! A failure is `transient` if it ends by itself, `fixable` if an operator must correct something, and `definite` if it is permanent.
 
 use std::env;
 use std::time::{Duration, SystemTime};
@@ -46,7 +44,6 @@ impl Identity {
     }
 
     async fn load_with_sdk(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
-        // The connector is the SDK's HTTP client. It remembers whether its last request had a transient failure.
         let connector = Connector::default();
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).http_client(connector.clone());
@@ -58,8 +55,8 @@ impl Identity {
             aws_config::profile::load(&file_system, &environment, &files, profile_override).await
         {
             check_profile(&profiles)?;
-            // This adds a constant `role_session_name` to the profiles that assume a role without one. The SDK would choose a new name for
-            // each lookup, and MSK refuses to re-authenticate a connection under another name.
+            // MSK refuses to re-authenticate a connection under another session name, so the name
+            // must be constant.
             loader = loader.profile_files(session_name::profile_files(&profiles));
         }
         if let Some(region) = host_region.or(iam.region.as_deref()) {

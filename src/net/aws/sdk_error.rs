@@ -22,9 +22,9 @@ pub(super) const INVALID_TOKEN: &str = "InvalidAuthToken";
 
 /// Converts `error` to a failure whose message usually begins with `context`.
 ///
-/// `is_temporary` says whether the SDK's last HTTP request failed transiently. If so, the failure is transient too, unless there are no
-/// credentials at all or the container's token is invalid. Any other failure is *fixable*, which means that it needs an operator, and
-/// shows `fix` unless its cause has a more specific fix.
+/// `is_temporary` says whether the SDK's last HTTP request failed transiently. If so, the failure
+/// is transient too, unless there are no credentials at all or the container's token is invalid.
+/// Any other failure is fixable, and shows `fix` unless its cause has a more specific fix.
 pub(super) fn credentials_failure(
     error: &CredentialsError,
     is_temporary: bool,

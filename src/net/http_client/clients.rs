@@ -1,7 +1,8 @@
 //! Caches `reqwest` clients for the whole process, so that requests to one server share a TLS configuration and connections.
 //!
-//! The transport looks its clients up for each request. A changed certificate file selects new clients, so no later request uses a
-//! connection that was opened with the old file. Passwords and tokens belong to a request, and are never cached here.
+//! Clients are selected for each request. A changed certificate file selects new clients, so no
+//! later request uses a connection that was opened with the old file. Passwords and tokens belong
+//! to a request, and are never cached here.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -66,9 +66,10 @@ mod tests {
             Client::builder().tls_backend_preconfigured(config_without_roots().unwrap()).build()
         };
         let pool = RenewedPool::new(Box::new(build)).unwrap();
-        // Each step advances the clock, takes the client, possibly reports a failure, and counts the clients built since the
-        // previous step. The first step counts the client that `new` has built. A failure replaces that client at an age of
-        // 10 s but not of 9 s. Without a failure, the next client lasts for 300 s.
+        // Each step advances the clock, takes the client, possibly reports a failure, and counts
+        // the clients built since the previous step. The first step counts the client that `new`
+        // has built. A failure replaces that client at `MAX_AGE_AFTER_FAILURE`, but not a second
+        // earlier. Without a failure, the next client lasts for `MAX_AGE`.
         for (seconds, fails, expected_builds) in
             [(0, false, 1), (9, true, 0), (1, true, 1), (299, false, 0), (1, false, 1)]
         {

@@ -2,9 +2,6 @@
 //! its own environment.
 //!
 //! In these tests, `hush` stands for a secret, and the `So` in a status line is an arbitrary reason phrase.
-//!
-//! A `Peer` is the client for any server. It treats 429 and every 5xx status as temporary, and then makes up to three attempts.
-//! A `RelayPeer` is the client for a running relay's own endpoint.
 
 mod reuse;
 

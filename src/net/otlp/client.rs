@@ -1,7 +1,5 @@
 //! Provides the HTTP client through which OpenTelemetry's exporter reaches the collector, so that spans get the
 //! relay's TLS and proxy handling.
-//!
-//! `otlp_env_var("X")` reads `OTEL_EXPORTER_OTLP_TRACES_X`, or else `OTEL_EXPORTER_OTLP_X`.
 
 use std::fmt;
 use std::path::PathBuf;

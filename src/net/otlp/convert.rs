@@ -13,7 +13,6 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Builds a child of the span in which the application wrote the event, with a link to that parent.
 pub(super) fn span_data(span: SendSpan) -> SpanData {
-    // `system` is the kind of sink, such as `kafka`, and `error` is the error code if the send has failed.
     let SendSpan {
         parent,
         trace_state,

@@ -55,7 +55,6 @@ pub(super) fn spawn(
     let metrics = metrics.clone();
     let log_context = tracing::Span::current();
     let export = move || -> std::io::Result<()> {
-        // The thread owns `done`, so its receiver learns when the thread has ended.
         let _done = done;
         let _entered = log_context.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -63,8 +62,8 @@ pub(super) fn spawn(
         while let Some(batch) = next_batch(&spans) {
             let count = batch.len();
             let result = runtime.block_on(exporter.export(batch));
-            // The exporter returns `Ok` even if the collector has rejected some of the spans, and hides the cause of a network error.
-            // `client` sees each HTTP response, and records both cases in `last_problem`.
+            // The exporter returns `Ok` even if the collector has rejected some of the spans, and
+            // hides the cause of a network error. `client` records both cases.
             let (failed, error) = match (result, client.last_problem.lock().take()) {
                 (Ok(()), None) => (0, None),
                 (Ok(()), Some(ExportProblem { rejected, message })) => {
@@ -80,7 +79,6 @@ pub(super) fn spawn(
                     metrics.count(outcome, spans);
                 }
             }
-            // `admit` allows one warning per interval, and returns how many it has suppressed since the last.
             if let Some(error) = error
                 && let Some(suppressed) = warnings.admit(Instant::now())
             {

@@ -1,8 +1,8 @@
 //! Reads subjects and schemas from a schema registry, through Confluent's API or version 2 of Apicurio's own.
 //!
-//! Apicurio calls a subject an *artifact*, and keeps artifacts in *groups*. It gives each version a *global ID*, and
-//! each distinct schema text a *content ID*. This client hides these differences from the code that loads and
-//! refreshes schemas. It never writes to the registry.
+//! Apicurio calls a subject an *artifact*, and keeps artifacts in *artifact groups*. It gives each
+//! version a *global ID*, and each distinct schema text a *content ID*. This client hides these
+//! differences from the code that loads and refreshes schemas. It never writes to the registry.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::schema::{IdType, SchemaTexts, Subject};
 
 /// How many artifacts to request from Apicurio at once.
 const ARTIFACTS_PER_PAGE: usize = 500;
-/// The listing of a group stops after this many artifacts.
+/// The listing of an artifact group stops after this many artifacts.
 const MAX_ARTIFACTS: usize = 100_000;
 
 /// How often a request is repeated after rate limit errors before the log warns of them.
@@ -246,7 +246,7 @@ impl<'a> RegistryClient<'a> {
         texts.add(&encode_url_component(name), &root.schema).map_err(unusable)?;
         while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
             if !texts.contains(&name) {
-                // With Apicurio's API, each reference has its own group.
+                // With Apicurio's API, each reference has its own artifact group.
                 let group = if self.group.is_some() {
                     Some(group_id.as_deref().unwrap_or("default"))
                 } else {
@@ -266,7 +266,8 @@ impl<'a> RegistryClient<'a> {
         compiled.unwrap_or_else(|error| Err(error.to_string())).map_err(unusable)
     }
 
-    /// Lists the artifacts of the group, or the unqualified names of the subjects in the URL's context.
+    /// Lists the artifacts of the artifact group, or the unqualified names of the subjects in the
+    /// URL's context.
     pub(super) async fn list_subjects(self) -> Result<Vec<String>, Failure> {
         let what = "list of subjects";
         let Some(group) = self.group.map(encode_url_component) else {

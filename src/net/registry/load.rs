@@ -1,15 +1,12 @@
 //! Loads the registered schemas that the route settings `avro` and `json_schema` need.
 //!
-//! This happens before the first event is read, so an unavailable registry delays the start instead of failing events.
-//! A route either names one subject, or uses each topic's own subject, `TOPIC-key` or `TOPIC-value`. A subject's
-//! *primary version* is the one that is tried first, and its *fallbacks* are earlier compatible versions.
+//! This happens before the first event is read, so an unavailable registry delays the start instead
+//! of failing events. A route either names one subject, or uses each topic's own subject,
+//! `TOPIC-key` or `TOPIC-value`.
 //!
-//! A *schema setting* is a route's `json_schema`, `avro.key` or `avro.value`, and a [`VersionSource`] fetches the versions for one of them.
-//! An Avro setting's `part` says whether it encodes the key or the value. With its option `shared`, a topic that has no subject uses the
+//! A [`VersionSource`] fetches the versions for one schema setting. A setting without a registry
+//! has none, and is skipped. With the Avro option `shared`, a topic that has no subject uses the
 //! schema that the subjects of all other topics have in common.
-//!
-//! A setting without a registry has no `VersionSource`, and is skipped. A source *follows new versions* if a running relay also uses the
-//! versions that are registered after its start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -171,7 +168,7 @@ impl SchemaLoader {
         }
     }
 
-    /// Loads the subject of every topic that `target` may produce.
+    /// Loads the subject of every topic that the route's `target` may name.
     ///
     /// The topic template may also match subjects of unrelated applications, which the relay never uses. An unusable subject therefore
     /// does not fail the load. Its failure is stored, and affects only the events for its topic.
@@ -241,7 +238,6 @@ impl SchemaLoader {
             }
         }
 
-        // With the setting `shared`, a topic without a subject uses the schema that all other topics have in common.
         let shared = match common_versions(&preloaded) {
             Some(versions) if config.is_shared => versions,
             _ => SchemaVersions::default(),

@@ -1,11 +1,7 @@
 //! Polls the schema registries for new versions and subjects, and adds them to the routes of a running relay.
 //!
-//! The supervisor runs [`refresh`] as a background task. Each [`Subject`] decides when its refresh is due, and this
-//! module makes the requests at a limited rate.
-//!
-//! A route has these schema settings: `schema`, `json_schema`, `avro.key` and `avro.value`. Each has a [`VersionSource`], which fetches
-//! versions from the registry, and a [`Subjects`] collection, which holds the versions that are loaded. An event that no loaded version
-//! accepts waits for a refresh of its subject before it is rejected, because a newer version may accept it.
+//! Each [`Subject`] decides when its refresh is due, and this module makes the requests at a
+//! limited rate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +17,8 @@ use crate::config::RouteConfig;
 use crate::primitives::failure::Failure;
 use crate::schema::{Subject, Subjects};
 
-/// How often to look for due subjects. With [`REFRESHES_PER_TICK`], this allows 20 refreshes per second.
+/// How often to look for due subjects. Together with [`REFRESHES_PER_TICK`], this limits the rate
+/// of refreshes.
 const TICK: Duration = Duration::from_millis(100);
 const REFRESHES_PER_TICK: usize = 2;
 
@@ -30,8 +27,7 @@ const REFRESHES_PER_TICK: usize = 2;
 pub struct RefreshReport {
     /// The name of each subject whose loaded versions may be outdated, with the reason, sorted by name.
     pub failures: Vec<(String, Failure)>,
-    /// How often a *fallback* version has encoded an event since the previous report. A fallback is an earlier, compatible version of a
-    /// subject, and is used for events that applications still write in the earlier format.
+    /// How often a fallback version has encoded an event since the previous report.
     pub fallbacks: u64,
 }
 
@@ -95,7 +91,7 @@ async fn refresh_subject(
     let added =
         Box::pin(source.fetch_new_versions(&subject.name, &subject.versions(), update_hold)).await;
     if let Ok(versions) = &added {
-        // A fallback is not new: it is an earlier version that was loaded because it is compatible with the latest one.
+        // A fallback is an earlier version, so it does not count as new.
         for version in versions.iter().filter(|version| !version.is_fallback) {
             info!(version = describe_version(version), "loaded a new schema version");
             if let Some(warning) = describe_unapplied_rules(version) {

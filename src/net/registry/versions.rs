@@ -1,8 +1,4 @@
 //! Fetches and compiles the versions of a registry subject that a route may use, at startup and at each refresh.
-//!
-//! The *primary version* comes first in a list of versions. It is the version that the configuration *pins* by its number, or else the
-//! latest at the first load. A *fallback* is an earlier Avro version that is compatible with the latest. It encodes events that applications
-//! still write in the earlier format.
 
 use tokio::time::Instant;
 
@@ -363,7 +359,6 @@ impl<'a> VersionSource<'a> {
         let number = found.version.clone();
         let encryption_failure = self.encryption_failure(subject, &found);
         let unapplied_rules = self.unapplied_rules(&found);
-        // The framing is the way a record carries its schema ID.
         let (schema, framing) = match (self.kind, found.kind.as_deref().unwrap_or("AVRO")) {
             (SchemaKind::Avro(config), "AVRO") => {
                 let schema = self.client.compile(subject, found, AvroSchema::compile).await?;
