@@ -13,8 +13,17 @@
 //! | `subject` | The loaded versions of one schema registry subject, and when to ask the registry for new ones |
 //! | `subjects` | The subjects of one schema setting of a route, which has either a single subject or one per topic |
 //!
-//! An event that no loaded version accepts gets a `Rejection`. The registry may have a newer version that would accept it, so a
-//! `ProvisionalVerdict` tells whether the event must wait until the registry has been asked again.
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Schema setting | A route's `avro.key`, `avro.value`, `json_schema` or `schema` |
+//! | Primary version | The version that is tried first: the one that the configuration *pins* by its number, or else the latest at the first load |
+//! | Fallback | An earlier Avro version that is compatible with the latest. It encodes events that applications still write in the earlier format |
+//! | Refresh | Asking the registry for new versions of a subject |
+//! | Provisional rejection | No loaded version accepts an event, but a newer one may, so the event waits for a refresh |
+//! | Encryption hold | The relay cannot encrypt, so a subject whose latest version has an encryption rule rejects every event |
+//! | Inconclusive | A validation has reached its work limit, so the payload may in fact be valid |
 
 mod violation;
 mod framing;

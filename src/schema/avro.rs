@@ -3,8 +3,7 @@
 //! The crate `apache-avro` serves only as the reference in tests. Its parser rejects schemas that registries accept,
 //! and its JSON conversion drops unknown members, takes a decimal string for raw bytes and writes maps in hash order.
 //!
-//! The encoding methods take a `prefix`, the bytes that carry the schema's ID in a Kafka record. They fail with a
-//! [`Violation`], which says where and why the input does not fit the schema.
+//! The encoding methods take a `prefix`, the bytes that carry the schema's ID in a Kafka record.
 
 // The first four modules handle single values: integers and byte strings, decimals, dates and times, and the types that are built on them.
 mod binary;

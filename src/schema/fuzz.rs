@@ -21,8 +21,7 @@ pub fn avro(input: &[u8]) {
             .expect("the schema is valid")
     });
     COMPILED.decode(input);
-    // The output gets no schema ID as a prefix, so it can be decoded as it is. With the default `OptionalMembers`, the encoder
-    // rejects every JSON member that the schema has no field for.
+    // The output gets no schema ID as a prefix, so it can be decoded as it is.
     let no_prefix: &[u8] = &[];
     if let Ok(data) = COMPILED.encode_json(no_prefix, input, OptionalMembers::default()) {
         assert!(COMPILED.decode(&data).is_some());

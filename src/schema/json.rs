@@ -3,8 +3,9 @@
 //! A first pass decides whether the payload is valid. If it is not, a second pass finds the path and rule that fail.
 //! The message is built here, because the crate's own messages would quote the payload.
 //!
-//! Each pass has a budget of *steps*, so that one payload cannot stall the relay. A step is one visit to a value, or a
-//! small amount of regex backtracking. If the first pass exceeds its budget, the result is *inconclusive*.
+//! Each pass has a budget of *steps*, so that one payload cannot stall the relay. A step is one
+//! visit to a value, or a small amount of regex backtracking. If the first pass exceeds its budget,
+//! the result is inconclusive.
 //!
 //! `compile` builds the validator. `metered` counts its steps, and `pattern` implements the keyword `pattern` with a limit on its work.
 

@@ -1,9 +1,8 @@
-//! Holds the loaded versions of one schema registry subject, and decides when to *refresh* them, that is, to ask the
-//! registry for new versions.
+//! Holds the loaded versions of one schema registry subject, and decides when to refresh them.
 //!
-//! Routers try the versions on each event, and `net::registry::refresh` performs the refreshes. If no version accepts
-//! an event, a version that does may have been registered a moment ago. The rejection is therefore *provisional*: the event waits for
-//! a refresh that starts after the event was read. A refresh is *answered* if it succeeds or fails permanently.
+//! If no version accepts an event, a version that does may have been registered a moment ago. The
+//! rejection is therefore provisional: the event waits for a refresh that starts after the event
+//! was read. A refresh is *answered* if it succeeds or fails permanently.
 //!
 //! | State | Next refresh after | A rejected event |
 //! |---|---|---|
@@ -11,8 +10,8 @@
 //! | A refresh is requested or unanswered | [`URGENT_REFRESH_INTERVAL`] | Waits |
 //! | Timed out, until the next answer | [`URGENT_REFRESH_INTERVAL`] | Does not wait |
 //!
-//! The relay cannot encrypt. While a subject's latest version has an encryption rule, the subject has a *hold*, and rejects every
-//! event, whichever version would accept it. To notice a new rule, even a subject with a pinned version is refreshed, unless its
+//! A subject with an encryption hold rejects every event, whichever version would accept it. To
+//! notice a new rule, even a subject with a pinned version is refreshed, unless its
 //! [`RuleEnforcement`] is `Off`.
 //!
 //! This module reads no clock. `docs/schema-reference.md` describes the behavior for users.
@@ -135,8 +134,8 @@ pub struct Rejection {
 
 #[derive(Debug)]
 pub enum RejectionCause {
-    /// No version accepts the event. This is the newest version's violation, unless the validation against some version was
-    /// *inconclusive*, that is, reached its work limit. That result is then reported instead.
+    /// No version accepts the event. This is the newest version's violation, unless the validation
+    /// against some version was inconclusive. That result is then reported instead.
     Violation(Violation),
     /// The subject has no usable version, for this reason.
     NoVersion(Failure),
@@ -212,8 +211,9 @@ impl Subject {
         }
     }
 
-    /// Sets or clears the hold with the result of the refresh that began at `started_at`. The result is ignored if a later refresh has
-    /// already reported. Returns whether a hold was released.
+    /// Sets or clears the encryption hold with the result of the refresh that began at
+    /// `started_at`. The result is ignored if a later refresh has already reported. Returns whether
+    /// a hold was released.
     pub(super) fn update_hold(&self, started_at: Instant, hold: Option<Failure>) -> bool {
         let mut state = self.state.lock();
         if state.hold_checked_at.is_some_and(|checked_at| checked_at > started_at) {
@@ -250,8 +250,8 @@ impl Subject {
                     encryption_failure = version.encryption_failure.as_ref();
                 }
                 Ok(accepted) => return Ok(accepted),
-                // An inconclusive violation means that validation reached its work limit, so the event may be valid. It
-                // is never replaced with a definite violation, for which the route might discard the event.
+                // An inconclusive violation is never replaced with a definite one, for which the
+                // route might discard an event that may be valid.
                 Err(_) if reported.as_ref().is_some_and(|violation| violation.is_inconclusive) => {}
                 Err(violation) if violation.is_inconclusive || index == newest_index(&versions) => {
                     reported = Some(violation);

@@ -1,8 +1,7 @@
-//! Holds the schema registry subjects of one schema setting of a route: `avro.key`, `avro.value`, `json_schema` or `schema`.
+//! Holds the schema registry subjects of one schema setting, which has either a single subject or
+//! one for each topic.
 //!
-//! A setting has either a single subject, or one for each topic. The router tries a subject's versions on each event.
-//! An event that no version accepts waits for a *refresh*, in which a background task asks the registry for new
-//! versions. That task records its results here, and the router collects them as [`SchemaChanges`].
+//! Refreshes record their results here, and the router collects them as [`SchemaChanges`].
 
 #[cfg(test)]
 #[cfg(feature = "schemas")]
@@ -29,7 +28,7 @@ pub struct Subjects {
     /// The number of lookups so far. Each subject stores the number of its last one, for least-recently-used eviction.
     lookup_count: AtomicU64,
     changes: Mutex<SchemaChanges>,
-    /// How often a fallback version, one older than the latest at startup, has accepted an event.
+    /// How often a fallback version has accepted an event.
     fallback_count: AtomicU64,
     /// When the subjects' encryption rules were preloaded, or `None` if they are not enforced.
     rules_loaded_at: Option<Instant>,
@@ -268,8 +267,9 @@ impl TopicSubjects {
     }
 }
 
-/// Removes a quarter of the subjects: first those without any version, and then the least recently used. Held subjects go
-/// last, because a forgotten hold cannot be restored during a registry outage.
+/// Removes a quarter of the subjects: first those without any version, and then the least recently
+/// used. Subjects with an encryption hold go last, because a forgotten hold cannot be restored
+/// during a registry outage.
 fn evict(by_topic: &mut HashMap<String, Arc<Subject>>) {
     let rank = |(topic, subject): (&String, &Arc<Subject>)| {
         let has_versions = !subject.versions().is_empty();

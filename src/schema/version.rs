@@ -1,8 +1,8 @@
 //! Defines one compiled version of a schema, and the order in which a registry subject's versions are tried on an
 //! event.
 //!
-//! The *primary version* is the version that the configuration names, or else the latest one when the subject was first loaded.
-//! It always stays first, so a new version never changes the encoding of an event that the primary version accepts.
+//! The primary version always stays first, so a new version never changes the encoding of an event
+//! that the primary version accepts.
 
 use std::sync::Arc;
 
@@ -37,8 +37,7 @@ pub struct SchemaVersion {
     pub prefix: Bytes,
     /// The values of the ID header and the encoding header, if the route sends the ID in record headers.
     pub headers: Option<[Bytes; 2]>,
-    /// Whether this version is older than the primary version. Such a version is loaded for events that still have an old format,
-    /// but only if the latest version is backward or forward compatible with it.
+    /// Whether this version is a fallback, which is older than the primary version.
     pub is_fallback: bool,
     /// Why no event may carry this version's ID, if it has an encryption rule that the route does not ignore.
     pub encryption_failure: Option<Failure>,

@@ -3,8 +3,6 @@
 //! Plain JSON does not say which branch of a union a value belongs to, so the encoder infers the branch from the
 //! value's outer levels. A payload can also *name* the branch as Avro's JSON encoding does: `{"long": 1}`.
 //! The encoder never backtracks, so its time is at most proportional to the payload's depth × size.
-//!
-//! A *member* is a name and its value in a JSON object. A `Violation` says where and why the JSON does not fit the schema.
 
 use serde_json::value::RawValue;
 use smallvec::SmallVec;

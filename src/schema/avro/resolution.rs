@@ -1,10 +1,5 @@
 //! Checks by Avro's rules of schema resolution whether a consumer with the *reader* schema can read all data that was
 //! written with the *writer* schema.
-//!
-//! The relay encodes events with an earlier version of a subject only if the latest version passes this check.
-//!
-//! A schema stores its types in a list, and a `TypeIndex` wraps a position in it. The parallel list `names` has what only
-//! this check needs: each type's name and aliases, the aliases of its fields, and whether an enum has a default symbol.
 
 use std::collections::HashSet;
 

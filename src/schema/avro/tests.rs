@@ -297,7 +297,7 @@ fn references_equal_inline_definitions_and_defaults_are_checked() {
 fn nesting_is_limited() {
     let list = || record("L", json!([{"name": "n", "type": ["null", "L"]}]));
     let nested = |depth| r#"{"n":"#.repeat(depth) + "null" + &"}".repeat(depth);
-    // The limit, `MAX_DEPTH`, is 64 levels.
+    // The limit is `MAX_DEPTH`.
     assert_eq!(round_trip(list(), &nested(64)), nested(64));
     assert!(round_trip(list(), &nested(5000)).ends_with("64 levels deep"));
 }

@@ -1,7 +1,6 @@
 //! Builds a JSON Schema validator from a root schema and the documents that are listed as its references.
 //!
 //! A `$ref` resolves only to one of these documents. No other URL or file is ever read.
-//! `MeteredJson` is the JSON representation through which the work of a validation is counted and limited.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -74,8 +73,7 @@ pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
-    // `parse_all` returns the name and the JSON of each document, root first. It takes a function that can rewrite each text before
-    // parsing. A JSON Schema needs no rewriting, so that function only copies the text.
+    // A JSON Schema needs no preprocessing, so the function only copies the text.
     let parsed = texts.parse_all(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
     let documents = index_documents(&parsed);

@@ -1,9 +1,10 @@
 //! Limits the work of one JSON Schema validation, which could otherwise stall every other event.
 //!
-//! The validator reads the payload only through the [`Metered`] view, which implements the JSON traits of the crate
-//! `jsonschema`. Each nested value and each error costs one *step* of a budget. Once the budget is exceeded, all
-//! objects and arrays appear empty, so the validation ends quickly, and the caller must discard its result. Unlike a
-//! timeout, counting steps gives the same result on a busy machine.
+//! The validator reads the payload only through the [`Metered`] view, which implements the JSON
+//! traits of the crate `jsonschema`. Each nested value and each error costs one step of a budget.
+//! Once the budget is exceeded, all objects and arrays appear empty, so the validation ends
+//! quickly, and the caller must discard its result. Unlike a timeout, counting steps gives the same
+//! result on a busy machine.
 
 use std::borrow::Cow;
 use std::cell::Cell;

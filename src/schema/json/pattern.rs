@@ -1,8 +1,7 @@
 //! Implements JSON Schema's keyword `pattern` with a limit on its work.
 //!
-//! Most patterns run on a linear-time regex engine. One with lookaround or backreferences needs backtracking, which is
-//! charged to the validation's budget of *steps*. If that budget is exceeded, the caller discards the result and
-//! reports the validation as inconclusive. A [`MeteredValue`] is a JSON value together with that budget.
+//! Most patterns run on a linear-time regex engine. One with lookaround or backreferences needs
+//! backtracking, which is charged to the validation's budget of steps.
 
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Keyword, PatternOptions, PatternSyntax, ValidationError, Validator};

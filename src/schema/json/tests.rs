@@ -1,7 +1,7 @@
 //! Tests JSON Schema validation: its messages, references, formats and limits.
 //!
-//! Validation has a budget of *steps*. If it runs out before validity is decided, the violation is *inconclusive*.
-//! In messages, `$` is the root of the payload, and `a#` is the root of the schema document named `a`.
+//! In messages, `$` is the root of the payload, and `a#` is the root of the schema document named
+//! `a`.
 
 use serde_json::json;
 
@@ -227,7 +227,7 @@ fn a_pattern_may_repeat_a_large_class() {
 fn nesting_and_size_are_limited() {
     let schema = compile(&[("a", r##"{"items": {"$ref": "#"}}"##)]).unwrap();
     let nested = |depth| schema.validate(("[".repeat(depth) + &"]".repeat(depth)).as_bytes());
-    // A payload may have 64 levels, and a schema 1 MiB of text.
+    // A payload may have `MAX_DEPTH` levels, and a schema `MAX_SCHEMA_BYTES` of text.
     nested(64).unwrap();
     for depth in [65, 100_000] {
         assert!(nested(depth).unwrap_err().to_string().contains("64 levels"));

@@ -1,15 +1,14 @@
 //! Tests which version of a registry subject an event gets, and when the subject is refreshed from the registry.
 //!
-//! An event that no version accepts waits for a refresh. The tests play both the router and the refresh task. Their
-//! events are plain numbers, and all times are milliseconds since the start of the test.
+//! The tests play both the router and the refresh task. Their events are plain numbers, and all
+//! times are milliseconds since the start of the test.
 //!
-//! A rejection is *provisional* if a refresh could load a version that accepts the event. A *fallback* is a version older
-//! than the initial one. `refresh_rank_if_due(loaded_at, now)` returns a priority if a refresh is due, and `end_refresh`
+//! `refresh_rank_if_due(loaded_at, now)` returns a priority if a refresh is due. `end_refresh`
 //! takes the time at which the refresh began, and the versions that it found.
 //!
-//! A provisional rejection carries a *verdict*, whose `request_refresh(read_at)` returns whether the event must wait.
-//! `Subjects::single` creates one named subject for all topics. The first version in its list is the *initial* one.
-//! `take_changes` returns what has changed since its last call, such as whether the waiting events should be retried.
+//! A provisional rejection's `request_refresh(read_at)` returns whether the event must wait.
+//! `Subjects::single` creates one subject for all topics, whose primary version is the first in its
+//! list.
 
 use std::time::Duration;
 
@@ -87,7 +86,8 @@ fn a_rejection_is_final_only_after_a_refresh_that_began_after_the_event_was_read
     let subject = subjects.of_topic(ANY_TOPIC);
     let is_due = |millis| subject.refresh_rank_if_due(at(0), at(millis)).is_some();
 
-    // A routine refresh is due after 30 s, but a waiting event makes one due immediately.
+    // A routine refresh is due after `REFRESH_INTERVAL`, but a waiting event makes one due
+    // immediately.
     assert!(!is_due(29_000) && is_due(30_000));
     assert!(must_wait(&subjects, at(10)) && is_due(10));
 
@@ -117,7 +117,7 @@ fn events_do_not_wait_after_a_registry_timeout_until_it_answers_again() {
     let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
     let at = clock();
     let subject = subjects.of_topic(ANY_TOPIC);
-    // Every refresh fails transiently, until the timeout of 5 s is reached.
+    // Every refresh fails transiently, until `REGISTRY_TIMEOUT` is reached.
     for second in 0..=5 {
         assert!(must_wait(&subjects, at(0)) && subject.refresh_failure().is_none());
         subject.begin_refresh(at(second * 1000));
@@ -158,7 +158,7 @@ fn each_response_restarts_the_timeout() {
     subject.begin_refresh(at(0));
     // A refresh consists of several requests. The registry responds to one of them, but the refresh does not end.
     subject.on_progress(at(4000));
-    // The timeout of 5 s now counts from the response at 4 s.
+    // The timeout now counts from the response at 4 s.
     let waits = [8999, 9000].map(|millis| {
         subjects.check_timeout(&subject, at(millis));
         must_wait(&subjects, at(0))
