@@ -1,25 +1,38 @@
 //! Implements the administrative commands. `cli` calls them, and does all parsing, prompting and printing.
 //!
-//! A command that changes the database has a read-only `plan` and an `apply`. Progress is reported through callbacks.
-//! Most submodules have the name of the command that they implement.
+//! A command with `--dry-run` has a read-only `plan` and an `apply`. Progress is reported through
+//! callbacks. Most submodules have the name of the command that they implement. A constant such as
+//! `INIT` or `AUDIT` is displayed as the command line of that command.
+//!
+//! The commands share these terms:
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Administrator | The database role of `--url`. Without that option, the relay's role connects |
+//! | View | A `RelayView`, which combines a relay's stored state with its current slot and tables. Its `stored` is the state as it was read, and its `state` adds what a start with this configuration would change. A view is *untrusted* if the state was restored from a dump |
+//! | Checkpoint, registry, entry | Parts of the stored state. The checkpoint says whether the relay reads its slot or its tables, and how far it has come. The registry lists the tables, and each table has an entry |
+//! | Progress | A table's processed rows, described by a snapshot. The default `Progress` covers no rows |
+//! | Epoch | The fencing token of the stored state. Taking ownership of the state raises it |
+//! | Existing rows | The rows that a table has before the relay first reads it |
+//! | Order column | The identity or serial column that shows in which order rows were inserted |
+//! | `mark` | The setting that names a status column. An entry has a `mark` while the relay polls the table by that column |
+//! | Unaccounted | A processed row needs a receipt, but has none |
+//! | Preview | The source of a trial or of `tail` that only queries the tables, and writes nothing |
+//! | Handover | The transaction in which `reshard` switches to a new set of shards. The new shards are *pending* before it, and the old ones are *replaced* after it |
+//! | `Members` | The stored shards of a set. A field named `of` is the number of shards in a set |
 
-// Opens the commands' SQL sessions.
 mod connection;
 pub mod check;
 pub mod validate;
-// Implements `pgoutbox config test`, which routes sample rows and compares the messages with the expected ones.
 pub mod route_test;
 pub mod verify;
 pub mod import;
-// Inspects a database for the commands that have no configuration file.
 pub mod discover;
-// Checks whether a database role can use logical replication.
 mod replication;
 pub mod trial;
 pub mod init;
 pub mod drop;
 pub mod reshard;
-// Reads the state of a set of shards, for `pgoutbox status`.
 pub mod shards;
 pub mod recover;
 pub mod resend;
@@ -33,5 +46,4 @@ pub mod tail;
 pub mod cassandra;
 pub mod wait;
 
-// This returns a warning if an administrator's `--url` leads to another server than the configuration does.
 pub use connection::other_server_warning;

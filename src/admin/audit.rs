@@ -1,7 +1,6 @@
 //! Implements `pgoutbox audit` for PostgreSQL, which compares all processed rows with their receipts.
 //!
-//! A processed row without a receipt is *unaccounted*, and retention keeps it. An operator can *accept* such rows, which
-//! gives them a receipt without sending them.
+//! An operator can *accept* unaccounted rows, which gives them a receipt without sending them.
 
 use super::connection;
 use crate::config::{Config, PostgresConfig};
@@ -48,7 +47,6 @@ pub async fn accept(
 ) -> Result<(), Failure> {
     let mut accepted = Receipts::default();
     let now = Timestamp::now();
-    // The disposition is what each receipt records: the outcome, who decided it, and why.
     let disposition = Disposition::new(FinalOutcome::Accepted, Some(accepted_by), Some(reason));
     for row in rows {
         // The schema is left empty, because `row.table` is already a qualified name.
@@ -57,7 +55,6 @@ pub async fn accept(
         accepted.add_key((schema, &row.table), row.key, row.created_at, &disposition, now);
     }
 
-    // `findings` returns a handle to the audit's stored results, with an SQL session and the name under which the relay stores them.
     // Store the receipts, and then take the rows off the stored list of unaccounted rows.
     let audit_store = audit.findings().await?;
     receipts::insert(audit_store.session, audit_store.relay, accepted.batches()).await?;

@@ -1,10 +1,11 @@
 //! Implements the commands for a Cassandra source. They return the same report types as PostgreSQL's, for `cli` to print.
 //!
-//! A Cassandra outbox divides its rows by topic, partition number and *bucket*, a period of time. A row's *offset* is its
-//! time-based UUID. A *group* is a relay with all its shards, like a consumer group.
+//! ARCHITECTURE.md defines the backend's terms. Each shard of a group keeps its stored state in one
+//! `StatePartition`. A *minute* is a number that counts from 1970. A resend request's *extension*
+//! holds the fields that earlier releases do not know, such as `only` and `strays`.
 //!
-//! This file has `init`, `check`, `clean` and `drop`, and each submodule serves the command of its name. `WrittenRows` stands for the rows
-//! that were written before `pgoutbox wait` began, and whose delivery that command waits for.
+//! This file has `init`, `check`, `clean` and `drop`, and each submodule serves the command of its
+//! name.
 
 mod parked;
 mod resend;
@@ -154,7 +155,6 @@ async fn sample_rows(
 
     Ok(RowSample {
         destinations: destinations.into_iter().collect(),
-        // These events are validated against the routes' schemas.
         recent: Some(Ok(sampled_events)),
         ..RowSample::default()
     })
@@ -171,8 +171,7 @@ pub async fn clean(
             .fix(format!("`{CLEAN} --keep 3d`"))
     })?;
     let connection = GroupConnection::open(cassandra).await?;
-    // `rows` counts the deleted rows. `held` describes the expired rows that must stay because a group has not processed them.
-    // The report counts those as `overdue`, and `by` names what prevents their deletion.
+    // `held` describes the expired rows that must stay because a group has not processed them.
     let report = |CleanedTopic { topic, rows, held }| CleaningReport {
         table: format!("topic {topic}"),
         rows,

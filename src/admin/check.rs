@@ -1,6 +1,6 @@
 //! Implements `pgoutbox check`, which examines the source, the routes and the sinks, and returns all findings.
 //!
-//! `pgoutbox run` performs only the first of these groups of checks, and stops at the first error:
+//! `pgoutbox run` performs only the checks in the first row, and stops at the first error:
 //!
 //! | Checks | `run` | `check` |
 //! |---|---|---|
@@ -10,8 +10,10 @@
 //!
 //! A check that depends on a failed one is skipped, so that each cause is reported once.
 //!
-//! The module `rows` reads a sample of the outbox rows, a `RowSample`, against which the routes are checked. The modules `kafka` and
-//! `rabbitmq` each check one sink, which `checked_sink` describes to them, and `schemas` checks the routes' payload schemas.
+//! The module `rows` reads a sample of the outbox rows, against which the routes are checked. The
+//! *sampled destinations* are those to which these rows would go. The modules `kafka` and
+//! `rabbitmq` each check one sink, which `checked_sink` describes to them, and `schemas` checks the
+//! routes' payload schemas.
 
 mod doctor;
 mod key_order;
@@ -49,11 +51,9 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
         SourceConfig::Cassandra(source) => super::cassandra::check(config, source).await,
     };
 
-    // Add the warnings of `pgoutbox validate`, which also gets the column names of the sampled tables.
     let columns = sample.shapes.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
     let mut config_findings = super::validate::warnings(config, &Vec::from_iter(columns));
     if let Some(tls_files) = &config.http_tls {
-        // Building the endpoint's TLS configuration shows whether its certificate and key can be loaded.
         if let Err(failure) = server_config(tls_files) {
             config_findings.push(Finding::from_failure("HTTP endpoint", &failure));
         }
@@ -71,7 +71,7 @@ pub async fn run_all(config: &Config) -> Result<Vec<Finding>, Failure> {
 
 /// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.
 pub(super) fn check_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
-    // Warn of routes that can split up the events of an ordering key, and of invalid CloudEvents `source` attributes.
+    // Warn of routes that split an ordering key, and of invalid CloudEvents `source` attributes.
     key_order::split_key_warnings(config, shapes)
         .into_iter()
         .chain(cloudevents::invalid_sources(config))
@@ -122,8 +122,7 @@ async fn check_shard(
     let Preflight { slot, members, is_outside_set, catalog_cache, .. } = preflight;
     let mut findings = preflight.findings.clone();
     findings.extend(unverified_server_warning(settings));
-    // `members` lists the shards of the relay's set. Report those that are not running, and a `reshard` that has not finished. Each
-    // `advice` describes one such problem and its fix.
+    // Report the shards of the set that are not running, and a `reshard` that has not finished.
     let set_status = members.status().unwrap_or_default();
     for advice in
         set_status.inactive_shards_advice().into_iter().chain(set_status.unfinished_reshard())
@@ -146,7 +145,6 @@ async fn check_shard(
             }
         }
         findings.extend(doctor::check_any_mode(&context).await);
-        // Adapt the fixes to the service or cluster manager that runs the server.
         adapt_fixes_to_provider(&mut findings, session).await;
     }
     findings

@@ -1,7 +1,6 @@
 //! Opens the SQL sessions of the administrative commands.
 //!
-//! A command connects as the relay's database role, or as the *administrator* whose connection URL is given with `--url`.
-//! That URL must name the configured database, but may lead to a different server.
+//! An administrator's URL must name the configured database, but may lead to a different server.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ impl Catalog {
     pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
         let polling_check = check_server(&session, settings, SourceMode::Table).await?;
-        // The only problem that `check_server` classifies as transient is that the server is a standby, which may yet be promoted.
+        // The only transient problem is that the server is a standby, which may yet be promoted.
         let is_standby = polling_check.class == FailureClass::Transient;
         if polling_check.severity == Level::Error && !(is_standby && accepts_standby) {
             return Err(polling_check.to_failure());
@@ -88,7 +88,7 @@ impl Catalog {
 
 /// Returns a warning if the table's payload column has the type `oid`, and so only refers to a large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
-    // Take the column that is guessed to hold the payload, or else the one named `payload`. `oid_columns` are those of the type `oid`.
+    // Take the column that is guessed to hold the payload, or else the one named `payload`.
     let guess = Guess::of(table);
     let payload =
         guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());

@@ -3,9 +3,9 @@
 //! [`plan`] changes nothing. It finds the relays to remove (one, or all shards of a set), the steps, and any reason to
 //! refuse. [`apply`] then runs the steps.
 //!
-//! A set's name is its slot name without a shard's suffix, and an unsharded relay counts as a set of one. `pgoutbox reshard` changes
-//! the number of shards. Before its handover, the new shards are *pending*. Afterwards, the old shards are *replaced*, but their slots
-//! and publications may still exist. A drop removes the current, the pending and the replaced shards.
+//! A set's name is its slot name without a shard's suffix, and an unsharded relay counts as a set
+//! of one. A drop removes the current, the pending and the replaced shards, whose slots and
+//! publications may still exist.
 
 mod trial;
 
@@ -34,7 +34,7 @@ pub struct DropOptions {
     pub trial: Option<TrialDrop>,
 }
 
-/// The details that are needed to drop a trial, the relay of `run --url`.
+/// The details that are needed to drop a trial.
 pub struct TrialDrop {
     /// The database's URL without its password, for the commands that a fix names.
     url: String,
@@ -57,8 +57,8 @@ impl DropPlan {
     /// Fails if the slot is in use or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
-        // The refusal's fix is unfinished, as in "stop that relay first, or remove its state anyway:". Complete it with the command that
-        // repeats this `drop` with `--force`.
+        // The refusal's fix is unfinished, as in "stop that relay first, or remove its state
+        // anyway:", so append the command.
         let fix = failure.known_fix().unwrap_or_default();
         let fix = format!("{fix} `{}`", self.options.command_line(&["--force"]));
         Err(failure.fix(fix))
@@ -149,8 +149,9 @@ async fn running_poller_warnings(session: &SqlSession, relays: &[DropTarget]) ->
     warnings
 }
 
-/// Warns of incomplete keys, for which a stopped or unfinished resend has sent an old event but not yet the newest one. Stored state
-/// that is unreadable, or was written by a release without resends, is ignored so that it does not prevent the drop.
+/// Warns of the keys that a stopped or unfinished resend has left incomplete. Stored state that is
+/// unreadable, or was written by a release without resends, is ignored so that it does not prevent
+/// the drop.
 async fn incomplete_key_warnings(
     session: &SqlSession,
     set: Option<&str>,
@@ -167,8 +168,8 @@ async fn incomplete_key_warnings(
         entries.iter().map(|entry| format!("{} may end with an old event", entry.describe())),
     );
     for slot in relays.iter().filter_map(|it| it.name.as_deref()) {
-        // An unfinished (open) resend gets a warning if it has sent only part of a key's events. The exception is
-        // `resend --only`, which sends just the selected events, and so never promises that a key ends on its newest event.
+        // A resend with `--only` gets no warning, because it never promises that a key ends on its
+        // newest event.
         if let Ok(Some(job)) = resend_job::read(session, slot).await
             && job.is_open()
             && !job.only
@@ -198,7 +199,6 @@ async fn find_relays_to_drop(
     let has_stored_shards = !stored_shards.is_empty();
     let configured_count =
         (is_configured && !has_stored_shards).then_some(source.sharding.own_shard.count);
-    // The field `of` is the number of shards in a set.
     let replaced_count = members.replaced().map(|replaced| replaced.of);
     let counts = [members.count(), members.pending_count(), replaced_count, configured_count];
     let counts: BTreeSet<u32> = counts.into_iter().flatten().collect();

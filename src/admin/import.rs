@@ -17,6 +17,18 @@
 //! | Build the source and the sink | `database`, `source`, `kafka`, `rabbitmq` |
 //! | Build the route | `event_router`, `regex_router`, `topic`, `converter`, `avro`, `route` |
 //! | Write the file, and tell the user how the records may differ | `yaml`, `difference`, `summary` |
+//!
+//! The submodules share these terms:
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Setting | One of Debezium's options with its value. A lookup flags it as *read*. An *implied* setting is not in the imported file, and so is never reported as unused |
+//! | Summary | What the command tells the user: the variables to set, its *assumptions*, and the *differences* that consumers will see |
+//! | Reference | A placeholder such as `${HOST}` in an option's value. To *translate* a value is to convert its references to pgoutbox's syntax. If that is impossible, the result refers to a fallback environment variable that the caller names |
+//! | Notes | The comments that are written above a value in the generated YAML, which is built from `Mapping`s and `Node`s |
+//! | Router | The EventRouter, which is Debezium's outbox transform |
+//! | Placement | A further column that the router adds to a record: as a header, as the partition, or to the *envelope*, the object that wraps the payload |
+//! | Part | The key, the value or the headers of a record. Each part has its own converter |
 
 pub mod yaml;
 mod difference;
@@ -81,7 +93,6 @@ pub(crate) fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigEr
     let yaml =
         render_configuration(&connector).map_err(|error| error.in_file(request.input.file))?;
     let mut summary = connector.summary();
-    // The summary also lists the environment variables that the user must set.
     summary.record_required_variables(&yaml);
     Ok(Imported { yaml, summary })
 }
@@ -90,7 +101,6 @@ pub(crate) fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigEr
 fn render_configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     let router = EventRouter::of(connector)?;
     let tables = tables::classify_tables(connector, &router)?;
-    // The import fails if Debezium masks a column of the events, because pgoutbox would send it unchanged.
     masks::reject_masked_columns(connector, &router, &tables)?;
     // The relay can take over Debezium's slot only if Debezium need not keep running for `tables.others`, which are not outboxes.
     let slot = Slot::of(connector, &tables.others);

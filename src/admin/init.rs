@@ -12,7 +12,6 @@ pub mod inbox;
 
 use std::time::Duration;
 
-// `reshard` uses these to create a new set of shards, which stays *pending* until it takes over from the old set.
 pub(super) use self::database::{PendingStep, prepare_pending_shards};
 use super::connection::admin_settings;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
@@ -159,7 +158,6 @@ fn with_privilege_fix(
         (true, false) => &["--create-table"],
         _ => &[],
     };
-    // `INIT` is displayed as the command line of `pgoutbox init`.
     failure.fix(match options.url {
         None => format!(
             "connect as an administrator with `{}` or print the SQL for one to run: `{}`",

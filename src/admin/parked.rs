@@ -1,4 +1,5 @@
-//! Reads parked events from either backend, for `pgoutbox parked` and the HTTP endpoint. Only the running relay changes them.
+//! Reads parked events from either backend, for `pgoutbox parked` and the HTTP endpoint. It changes
+//! nothing.
 
 mod listing;
 
@@ -48,8 +49,6 @@ impl ParkedTable {
             return Err(Failure::configuration("parking requires `source.postgres.slot`"));
         }
         refresh.await;
-        // `open_for_state` connects, and fails if the stored state has another format or number of shards than expected. Its last
-        // argument is the connection's application name.
         let session =
             connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox parked")
                 .await?;

@@ -1,6 +1,7 @@
 //! Pauses and resumes sinks, for `pgoutbox pause`, `pgoutbox resume` and their HTTP endpoints.
 //!
-//! Both operations only change the stored pauses, which every shard rereads. [`until_confirmed`] waits until they have applied them.
+//! Both operations only change the stored pauses, which every shard rereads. [`until_confirmed`]
+//! waits until the shards have applied the change.
 
 mod confirmation;
 
@@ -22,7 +23,8 @@ use crate::relay::pause::{Pause, Pauses};
 
 const APPLICATION_NAME: &str = "pgoutbox pause";
 const MAX_PAUSE_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The limit on a reason and on an operator's name, which every status repeats.
+/// The limit on the length of a reason and of an operator's name, because every status repeats
+/// them.
 const MAX_TEXT_CHARS: usize = 1000;
 
 #[derive(Clone, Debug)]
@@ -30,13 +32,13 @@ pub struct PauseRequest {
     /// The sink to pause, or `None` for every sink.
     pub sink: Option<String>,
     pub reason: Option<String>,
-    /// Who asks for the pause.
+    /// The name of the operator who asks for the pause.
     pub operator: String,
-    /// The time after which the pause ends automatically, if it should.
+    /// How long the pause lasts, or `None` if only `resume` ends it.
     pub duration: Option<Duration>,
 }
 
-/// What [`pause`] or [`resume`] has stored.
+/// The change that [`pause`] or [`resume`] has stored.
 #[derive(Clone, Debug)]
 pub struct PauseChange {
     /// The revision of the stored pauses that includes the change.
@@ -104,7 +106,8 @@ pub async fn resume(config: &Config, sink: Option<&str>) -> Result<PauseChange, 
     Ok(PauseChange { revision, sinks, until: None, warnings: Vec::new() })
 }
 
-/// Returns the PostgreSQL configuration and the name of its set of shards. Fails if the relay has no place to store a pause.
+/// Returns the PostgreSQL configuration and the name of its set of shards. Fails if the relay
+/// cannot store a pause.
 fn require_stored_state(config: &Config) -> Result<(Box<Config<PostgresConfig>>, String), Failure> {
     let Some(postgres) = config.postgres() else {
         return Err(Failure::configuration("pausing a sink needs PostgreSQL"));
@@ -169,7 +172,8 @@ fn remove_pause(pauses: &mut Pauses, name: &str, sinks: &[(String, SinkConfig)])
             was_paused = true;
         } else if pause.applies_to(name, sinks) {
             was_paused = true;
-            // The paused sink was renamed. If it was split into several sinks at one address, the others stay paused.
+            // The paused sink was renamed. If it was split into several sinks at one address, the
+            // others stay paused, and `other_sinks` exempts only this one.
             pause.other_sinks.push(name.to_owned());
             if sinks.iter().any(|(other, _)| pause.applies_to(other, sinks)) {
                 pauses.pauses.push(pause);

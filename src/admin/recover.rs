@@ -2,10 +2,8 @@
 //!
 //! It changes only the stored state and, on request, the schedule tables, in one transaction. A running or halted relay continues from there.
 //!
-//! A `RelayView` combines the stored state with the current tables and slot. It is *untrusted* if it was restored from a
-//! dump, because its snapshots and positions may belong to another server. A `Progress` describes a table's processed
-//! rows by a snapshot, and its default covers no rows. The state's *checkpoint* says whether the relay reads its slot or its tables,
-//! and at which position. The state also has an *entry* for each table, which holds that table's progress, pin and receipt horizon.
+//! In a state that was restored from a dump, the snapshots and positions may belong to another
+//! server.
 
 use std::sync::Arc;
 
@@ -118,7 +116,6 @@ pub async fn plan(
     // The configuration must divide the rows among shards in the same way as the stored state.
     shards::verify(&session, source).await?;
     let mut view = RelayView::require(&session, source).await?;
-    // A pending shard belongs to a new set, to which `reshard` has not yet handed over.
     if view.state.is_pending_shard() {
         let message = "these shards wait for `reshard`, and have nothing to recover";
         return Err(Failure::fixable(message).fix("use the configuration of the current shards"));
@@ -213,13 +210,12 @@ pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
         // If the server fails to decode WAL before `replace_before`, the relay may replace its slot without another `recover`.
         checkpoint.replace_before = functions::wal_end(&session).await?;
-        // `discards_slot` means that the existing slot must be dropped, so the WAL that it retains is not streamed.
         if checkpoint.discards_slot {
             checkpoint.position = checkpoint.replace_before;
         }
     }
 
-    // Taking ownership of the state fences the running session. `holder` is the new owner's handle for changing the parked events.
+    // Taking ownership of the state fences the running session.
     let holder = transaction.take_ownership(&mut view.state, &view.catalog).await?;
     if !view.stored.is_trusted {
         // Parked events from a dump have another server's positions and table OIDs, so both are reassigned.
@@ -376,8 +372,8 @@ impl RecoveryRequest {
             if self.options.skip || selection.is_some() {
                 state.edit_entry(oid, |entry| entry.closed_gap = None);
             }
-            // `mark` names the status column by which the table is polled. Clearing it makes the relay go by the new progress instead. The
-            // relay returns to that column once it has marked the rows that the progress covers.
+            // Clearing `mark` makes the relay go by the new progress. It returns to the status
+            // column once it has marked the rows that the progress covers.
             state.edit_entry(oid, |entry| {
                 entry.progress = new_progress.clone();
                 entry.mark = None;

@@ -1,5 +1,5 @@
-//! Checks whether a database role can use logical replication. If it cannot, `run --url` and `tail` fall back to a
-//! read-only preview of the table's rows, before they have created anything.
+//! Checks whether a database role can use logical replication. If it cannot, `run --url` and `tail`
+//! fall back to the preview, before they have created anything.
 
 use super::check;
 use crate::config::{Config, PostgresConfig, SourceMode};
@@ -9,8 +9,8 @@ use crate::postgres::table::CatalogCache;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level, Remedy};
 
-/// Returns why the role of `config` cannot stream from a new slot, with the fix, or `None` if it
-/// can. `config` must be in WAL mode.
+/// Returns why the database role of `config` cannot stream from a new slot, with the fix, or `None`
+/// if it can. `config` must be in WAL mode.
 pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<Failure>, Failure> {
     let settings = Settings::from_config(config)?;
     // A failure to connect counts as an obstacle, because WAL mode rejects a connection pooler that the preview can still use.
@@ -40,7 +40,6 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
         findings.push(login);
     }
 
-    // Adapt the fixes to the managed service that hosts the server, if any.
     preflight::adapt_fixes_to_provider(&mut findings, &session).await;
     Ok(findings.iter().find(|finding| is_error(finding)).map(Finding::to_failure))
 }

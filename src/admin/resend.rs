@@ -4,13 +4,9 @@
 //! resend includes the later events of each selected key, so that the key ends on its newest event. A *redirect* sends the
 //! events to another destination than their routes specify.
 
-// Predicts how many of the selected events go to each destination, and which are omitted.
 mod forecast;
-// Warns if the previous resend is still running, or has sent some of the same events.
 mod history;
-// Predicts whether the resend will wait for a key that has parked events, or omit it.
 mod parked_key;
-// Plans the resends that repair incomplete keys.
 mod repair;
 
 use std::collections::BTreeSet;
@@ -279,8 +275,8 @@ async fn plan_shard(
             ));
         }
         let has_key_with_several_events = totals.events > totals.keys;
-        // The order of a key's rows is only approximate if the table has no column that numbers its rows, or if the column's sequence can hand out
-        // values in another order than that of the inserts.
+        // The order of a key's rows is only approximate if the table has no order column, or if
+        // that column's sequence can hand out values in another order than that of the inserts.
         let is_order_unreliable =
             table.table.order_column.is_none() || table.table.unordered_sequence.is_some();
         if has_key_with_several_events && !options.only && is_order_unreliable {

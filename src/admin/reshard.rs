@@ -1,14 +1,13 @@
 //! Implements `pgoutbox reshard`, which changes the number of shards while the application writes.
 //!
-//! 1. It creates the new shards as *pending*: they have a stored state, and in WAL mode a slot, but deliver nothing.
-//! 2. It waits until the *handover* is possible, which switches from the old shards to the new ones in one transaction.
-//! 3. It drops the slots and publications of the *replaced* shards.
+//! 1. It creates the new shards as pending: they have a stored state, and in WAL mode a slot, but
+//!    deliver nothing.
+//! 2. It waits until the handover is possible, and then commits it.
+//! 3. It drops the slots and publications of the replaced shards.
 //!
 //! Each step is derived from the stored state, so the command resumes wherever it was interrupted.
-//! Requesting another count cancels the pending shards. A set is identified by its shard count. In stored records, that count is
-//! the field `of`, as in "shard 1 of 4".
+//! Requesting another count cancels the pending shards. A set is identified by its shard count.
 
-// Checks that the reshard can succeed, before anything is created.
 mod validate;
 
 use std::time::Duration;
@@ -82,7 +81,6 @@ pub async fn plan<'a>(
         obstacle: None,
     };
     if from != options.target_count {
-        // `validate` fails if the change is impossible, and otherwise returns the reason, if any, why the handover must wait.
         let obstacle = plan.validate().await?;
         plan.obstacle = plan.with_pauses(obstacle).await;
     }
@@ -178,7 +176,6 @@ impl ReshardPlan<'_> {
         let options = InitOptions {
             url: url.clone(),
             timeout: *timeout,
-            // Report only changes and warnings.
             is_brief: true,
             ..InitOptions::default()
         };
@@ -196,7 +193,7 @@ impl ReshardPlan<'_> {
             let handover = Handover::read(session, &old, &new).await?;
             handover.check_preconditions()?;
             let obstacle = match handover.obstacle(session).await? {
-                // `commit` checks again under locks. It returns `None` if it has handed over, and otherwise the reason to wait.
+                // `commit` checks again under locks, and returns a reason to wait if it finds one.
                 None => Handover::commit(session, &old, &new).await?,
                 obstacle => obstacle,
             };
@@ -265,10 +262,10 @@ impl ReshardPlan<'_> {
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
         for source in self.shard_sources(shard_count) {
-            // Look up which database objects remain of the shard that `source` describes.
             let slot_name_override = None;
             let shard = DropTarget::find(&self.session, &source, slot_name_override).await?;
-            // The step drops the publication, or keeps it if pgoutbox did not create it or another client may read it.
+            // A publication is kept if pgoutbox did not create it, or if another client may read
+            // it.
             let Some(step) = shard.publication_step(&self.session).await? else { continue };
             // A shard that still has stored state needs its publication.
             if shard.has_stored_state {

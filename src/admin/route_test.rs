@@ -1,5 +1,5 @@
-//! Implements `pgoutbox config test`, which routes sample rows with the relay's own router, and compares each message with
-//! the test's `expect` section. It works offline. A `SampleValue` is one named value in the test file.
+//! Implements `pgoutbox config test`, which routes sample rows with the relay's own router, and
+//! compares each message with the test's `expect` section. It works offline.
 //!
 //! The submodule `row` turns a test's sample row into the event that the source would read.
 
@@ -35,8 +35,8 @@ pub struct FieldDifference {
     pub actual: Option<String>,
 }
 
-/// Returns the configuration from an `inspection`, a lenient parse that tolerates unset variables and missing secrets.
-/// Fails if the configuration is invalid, or if routing depends on such an unresolved value.
+/// Returns the configuration from an `inspection`. Fails if the configuration is invalid, or if
+/// routing depends on an unavailable variable or file.
 pub fn routing_config(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
@@ -134,7 +134,7 @@ fn require_local_schemas(
 ) -> Result<(), ConfigError> {
     let route_index = usize::from(event.route.0);
     let route = config.routes.get(route_index);
-    // `subjects` holds a setting's loaded schemas. Parsing loads only those from files, so it is `None` for a schema in a registry.
+    // Parsing loads only the schemas from files, so `subjects` is `None` for one in a registry.
     let needs_registry = route.is_some_and(|route| {
         route.avro.iter().any(|avro| avro.subjects.is_none())
             || route.json_schema.iter().any(|schema| schema.subjects.is_none())

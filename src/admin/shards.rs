@@ -12,19 +12,15 @@ use crate::primitives::failure::Failure;
 
 /// Returns the set's status, and the number of parked events of each shard, in shard order.
 pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec<u64>), Failure> {
-    // `open_for_state` connects under this application name, and fails if the stored state is not in the current format.
     let session =
         connection::open_for_state(config, &Settings::from_config(config)?, "pgoutbox status")
             .await?;
-    // This reads the set's stored shards, and fails if the configuration has another number of them.
     let members = shards::verify_count(&session, &config.source).await?;
-    // The set has no status if its stored state is missing.
     let status = members.status().ok_or_else(|| shards::missing_state_failure(&config.source))?;
 
     let mut parked = Vec::new();
     for shard in config.all_shards() {
         let slot = shard.source.slot.unwrap_or_default();
-        // This counts the shard's rows in `pgoutbox.parked`, except for the skipped events.
         let parked_count = relays::undelivered_events(&session, &slot).await?;
         parked.push(parked_count);
     }

@@ -1,7 +1,6 @@
 //! Opens the source of `pgoutbox tail`, which prints events without advancing a relay's position.
 //!
-//! The source is a temporary replication slot where possible. Otherwise it is the *preview*, which polls the outbox
-//! tables and writes nothing.
+//! The source is a temporary replication slot where possible. Otherwise it is the preview.
 
 use std::sync::Arc;
 
@@ -43,8 +42,7 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     // `tail` reads like a trial, without stored state. An `Ordinary` trial streams from a temporary slot.
     let temporary_slot_config =
         config.with_source(config.source.without_stored_state(TrialSource::Ordinary));
-    // Stream from a temporary slot and return, or else find the reason to fall back to the preview. `replication::obstacle` returns why
-    // the database role cannot stream from a new slot, if it cannot.
+    // Stream from a temporary slot and return, or else find the reason to fall back to the preview.
     let preview_reason = if is_polling_relay && unconfirmed {
         Failure::fixable("a polling relay has no slot to copy")
     } else if let Some(obstacle) = replication::obstacle(&temporary_slot_config).await? {
@@ -74,7 +72,8 @@ async fn stream_from_temporary_slot(
     slot_to_copy: Option<String>,
 ) -> Result<Tail, Failure> {
     let settings = Settings::from_config(&config)?;
-    // With the purpose `Start`, a configured column that a table lacks is only a warning, because older rows in the WAL may have it.
+    // For a start, a configured column that a table lacks is only a warning, because older rows in
+    // the WAL may have it.
     let (report, _) = preflight(&config, &settings, PreflightPurpose::Start).await?;
     if let Some(failure) = report.first_error() {
         return Err(failure);
@@ -90,16 +89,14 @@ async fn stream_from_temporary_slot(
         // Other commands recognize a relay by the application name `pgoutbox:<relay>`, so this name must not have that form.
         application_name: "pgoutbox tail".to_owned(),
         slot_to_copy,
-        // These are the columns of each table that must stay published.
         required_columns: report.required_columns,
         catalog: catalog.into(),
         table_names: Default::default(),
-        // This maps each partition to its outbox table.
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),
         check_interval: config.monitor.interval,
         source: config.source,
         format: StateFormat::default(),
-        // A relay that is switching to polling streams only up to the snapshot in `drain`. `tail` streams without an end.
+        // Unlike a relay that drains its slot, `tail` streams without an end.
         drain: None,
         timeouts: Default::default(),
         protocol: Default::default(),
@@ -113,8 +110,7 @@ async fn stream_from_temporary_slot(
     let resume_position = None;
     let (wal, changes) =
         Wal::start(subscription, resume_position, window, Arc::new(metrics)).await?;
-    // Before a backfill, a relay checks which of a table's rows are parked already, and holds the table back if that check fails.
-    // `tail` neither parks nor backfills, so it has no such tables.
+    // `tail` neither parks nor backfills, so it holds back no tables.
     let held_back_tables = UncomparedTables::default();
     let source = PostgresSource::Wal(wal, held_back_tables);
     Ok(Tail { source, changes, preview_reason: None })

@@ -3,11 +3,12 @@
 //! An event can be in a schedule table, in its outbox table, in the relay's memory, in `pgoutbox.parked` or in the
 //! receipts. It moves through these in that order, so reading them in the same order cannot miss it.
 //!
-//! A row is *unaccounted* if it is processed and needs a receipt, but has none. A *receipt source* is a table's OID
-//! and name, under which its receipts are stored. A table that was renamed or recreated can have several.
+//! A *receipt source* is a table's OID and name, under which its receipts are stored. A table that
+//! was renamed or recreated can have several.
 //!
-//! The submodule `rows` finds the outbox rows, and `record` reads a delivered event back from Kafka. `answer` defines the result,
-//! [`TracedEvent`], whose methods `unaccounted`, `excluded`, `unsettled`, `exempt` and `unknown` each describe an event in that state.
+//! The submodule `rows` finds the outbox rows, and `record` reads a delivered event back from
+//! Kafka. `answer` defines the result, [`TracedEvent`], which has a method for each state of an
+//! event.
 
 mod answer;
 mod rows;
@@ -69,10 +70,9 @@ struct AuditResults {
     expired_before: Option<Timestamp>,
 }
 
-/// Returns the state of each event that `target` selects, in `table` or else in all tables. An ID that is found
-/// nowhere gives a single event in the unknown state.
-///
-/// `locate` asks the running relay how many matching events it has in memory, and yields `None` if no relay answers.
+/// Returns the state of each event that `target` selects, in `table` or else in all tables. An ID
+/// that is found nowhere gives a single event in the unknown state. `locate` becomes the tracer's
+/// `locate_in_memory`.
 pub async fn trace<F>(
     config: &Config<PostgresConfig>,
     target: &TraceTarget,
@@ -224,8 +224,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
 
         let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
-        // Find the audit's finding for this row. The `key` identifies a row by its ID and creation time. `may_be_in` compares the tables,
-        // allowing for a rename or a restore since the audit.
+        // `key` identifies a row by its ID and creation time. `may_be_in` allows for a rename or a
+        // restore of the table since the audit.
         let audit_finding = audit_findings.find(|finding| {
             finding.key.matches(row.receipt_query().key)
                 && finding.may_be_in(&row.table, &row.state)
@@ -273,7 +273,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
             ..ParkedFilter::default()
         };
 
-        // Search the relay's memory and the parked events. `events` holds one event per table name.
+        // `events` holds one event per table name.
         let in_memory =
             if rows.is_empty() { (self.locate_in_memory)(filter.clone()).await } else { None };
         let from_any_row = None;

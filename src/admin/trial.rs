@@ -1,7 +1,7 @@
 //! Decides how a trial (`pgoutbox run --url`) reads the database. Planning changes nothing in the database.
 //!
-//! A trial either *delivers* events to a broker, or only prints them. A *lasting relay* stores its position, so that it
-//! can resume later. The *preview* is a source that polls the outbox tables and writes nothing.
+//! A trial either *delivers* events to a broker, or only prints them. A *lasting relay* stores its
+//! position, so that it can resume later.
 //!
 //! People try a relay on the database that has their events, which is often production. So:
 //!
@@ -41,6 +41,7 @@ pub struct TrialOptions {
     pub skips_existing_rows: bool,
 }
 
+/// How a trial will run, and what it will do to the database.
 #[derive(Debug)]
 pub struct TrialPlan {
     /// The configuration to run.
@@ -114,7 +115,6 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Plans a trial without `--slot` and `--poll`.
     async fn plan_temporary_relay(&self) -> Result<TrialPlan, Failure> {
-        // An obstacle is a reason why the role cannot use logical replication.
         if let Some(obstacle) = replication::obstacle(self.context.config).await? {
             return Ok(self.preview(self.default_preview_start(), obstacle));
         }
@@ -131,8 +131,8 @@ impl Planner<'_> {
     /// Plans a trial that would store its position as the relay `name`.
     async fn plan_lasting_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
         let Context { config, settings, session, .. } = self.context;
-        // Check only the server requirements of polling (`SourceMode::Table`), because every relay that stores a position has them.
-        // Logical replication is not required yet, since a trial may fall back to the preview.
+        // Check only the server requirements of polling. Logical replication is not required yet,
+        // because a trial may fall back to the preview.
         let server_finding = preflight::check_server(session, settings, SourceMode::Table).await?;
         if server_finding.severity == Level::Error {
             return Err(server_finding.to_failure());
@@ -222,8 +222,9 @@ impl Planner<'_> {
                 "to store a position, choose another name with `--slot`; to advance this relay, \
                  run it with a configuration file",
             );
-            // By rule 1, this trial must not advance the relay, so it reads a copy of the relay's slot if possible. `may_own_slot` is false
-            // for a polling relay without a slot. A slot of that name then belongs to another client, and must not be copied.
+            // By rule 1, this trial must not advance the relay, so it reads a copy of the relay's
+            // slot if possible. If the relay polls and has no slot, a slot of that name belongs to
+            // another client, and must not be copied.
             let publication = stored.publication(self.context.session).await?;
             if let Some(publication) = publication
                 && stored.may_own_slot()
@@ -390,7 +391,6 @@ fn first_new_status_column<'a>(
             Err(failure) if table.is_named => return Err(failure),
             Ok(None) | Err(_) => continue,
         };
-        // A table's stored entry has a `mark` once the relay polls it by its status column.
         let entry = stored.and_then(|stored| stored.entry(table));
         if entry.is_none_or(|entry| entry.mark.is_none()) {
             return Ok(Some((table, status_column)));

@@ -1,8 +1,7 @@
 //! Checks a configuration file for `pgoutbox config validate`, without contacting servers or requiring secrets.
 //!
-//! The input is an [`Inspection`], the result of a parse that continues after errors. A value is *unresolved* if it
-//! refers to an unavailable environment variable or file. The inspection replaces invalid and unresolved values with
-//! *substitutes*, which must not cause findings of their own.
+//! The input is an [`Inspection`]. The values that it has substituted for invalid and unresolved
+//! ones must not cause findings of their own.
 
 use std::path::Path;
 
@@ -192,7 +191,6 @@ routes:
             let text = format!(
                 "{{source: {{postgres: {{url: x}}}}, http: {{show_payloads: true, {http}}}}}"
             );
-            // The configuration has no file path, no environment variables and no known columns.
             assert_eq!(
                 warnings(&Config::parse(&text, None, &|_| None).unwrap(), &[]).len(),
                 expected_warnings,

@@ -1,11 +1,15 @@
 //! Compares the outbox tables with the Kafka topics that their events go to, for `pgoutbox verify`. It only reads.
 //!
-//! It reads the relay's stored state first, then the rows, and the topics last. Every row that the state counts as
-//! processed must therefore be in its topic by the time the topic is read. The configured routes give each event's topic.
-//! If an event is not there, its receipts are consulted, because an earlier configuration may have sent it elsewhere.
+//! It reads the relay's stored state first, then the rows, and the topics last. Every row that the
+//! state counts as processed must therefore be in its topic by the time the topic is read. An
+//! event's *current topic* is the one that the configured routes choose for it. If the event is not
+//! there, its receipts are consulted, because an earlier configuration may have sent it elsewhere.
+//! A receipt's *disposition* holds its outcome, sink, destination and cluster.
 //!
-//! A row and its record are matched by their *identity*, a hash of the sink, topic, key and event ID. If the events do
-//! not fit in memory, the comparison takes several *passes*. Each reads all rows and records, but compares only some keys.
+//! A row and its record are matched by their *identity*, a hash of the sink, topic, key and event
+//! ID. If the events do not fit in memory, the comparison takes several *passes*. Each reads all
+//! rows and records, but compares only some keys. A record without a row is *unknown*. A key is
+//! *stale* if its last record repeats an older event.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -15,8 +19,8 @@
 //! | `setup` | Recognizes the rows that a table had before the relay was set up |
 //! | `selection` | Decides whether `--topic` needs a table whose events wait for a missing column |
 //! | `rows` | Reads the outbox rows, each with its status according to the stored state |
-//! | `partitions` | Numbers the Kafka partitions, and tracks which of their records Kafka may have deleted |
-//! | `groups` | Numbers the combinations of table and aggregate type |
+//! | `partitions` | Gives each Kafka partition a *partition index* that is unique across topics and sinks, and tracks which of their records Kafka may have deleted |
+//! | `groups` | Numbers the *event groups*, which are the combinations of table and aggregate type |
 //! | `resend_scope` | Builds the `resend` commands that the report suggests |
 //! | `elsewhere` | Counts the events that an earlier configuration sent to another destination, or dropped |
 //! | `report` | Collects the mismatches of each kind (`Deviation`), and the events that rightly have no record (`AbsentEvents`) |
@@ -93,11 +97,10 @@ struct Comparison<'a> {
     headers: WantedHeaders,
     /// Whether Kafka's timestamps can be compared with the rows' creation times. They cannot if a route takes them from another column.
     has_comparable_timestamps: bool,
-    /// Gives each partition of the compared topics an index.
     partitions: PartitionTable,
     /// The events of the current pass.
     events: ComparedEvents,
-    /// Numbers the combinations of table and aggregate type, by which a suggested resend selects events.
+    /// The event groups, by which a suggested resend selects events.
     groups: EventGroups,
     /// The records that matched no event and await a lookup by ID, each with its topic and identity.
     unmatched_records: Vec<(ComparedTopic, TopicRecord, u64)>,
@@ -218,7 +221,6 @@ impl Comparison<'_> {
         self.add_named_topics()?;
         loop {
             self.read_rows(on_progress).await?;
-            // This sorts the events by identity, so that records can be matched with them.
             self.events.finish_adding();
             if self.is_first_pass {
                 self.detect_compacted_topics().await?;
@@ -230,10 +232,8 @@ impl Comparison<'_> {
             for topic in topics {
                 self.read_topic(&topic, on_progress).await?;
             }
-            // For each processed event whose record was not found, check whether its receipt shows that it went elsewhere.
             Box::pin(self.consult_receipts(on_progress)).await?;
 
-            // Give each event a verdict, such as found or missing. `retentions` says which records Kafka itself may have deleted.
             let report = &mut self.report;
             let partitions = &self.partitions;
             let needs_another_pass =
@@ -356,7 +356,6 @@ impl Comparison<'_> {
             receipt: ReceiptKey::new(&id, created),
             id_hash: id_hash(&normalize_id_header(&header_id)),
             group: self.groups.get_or_insert(table_index, &row.event),
-            // This says whether the row seems to predate the relay, which would explain why it has neither a record nor a receipt.
             evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };

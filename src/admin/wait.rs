@@ -236,7 +236,6 @@ impl CommittedEvents {
         let session = self.session.get().await?;
         let mut obstacle = None;
         for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
-            // The view combines the shard's stored state with the descriptions of its slot and tables.
             let view = RelayView::require(session, source).await?;
             if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
                 self.wal_end = Some(flushed_wal_end(session).await?);
@@ -244,9 +243,9 @@ impl CommittedEvents {
 
             // A configured table that is missing may have been renamed, and may still have unprocessed rows.
             let missing_table = view.catalog.require_named(source).err().map(|it| it.to_string());
-            // A lost slot is normally a failure. It is worth waiting, though, if the relay is configured to replace an invalidated slot
-            // itself, and no table prevents that. `first_table_obstacle` returns a message about such a table. The message is not shown
-            // here, so the name of the database role to mention in it is left empty.
+            // A lost slot is normally a failure. It is worth waiting, though, if the relay is
+            // configured to replace an invalidated slot itself, and no table prevents that. The
+            // obstacle's message is not shown here, so it gets an empty role name.
             let will_recover = source.recovers_lost_slot
                 && recovery::is_invalidated(&view)
                 && recovery::first_table_obstacle(&view, "").is_none();
@@ -346,7 +345,7 @@ async fn check_settled(
         && let Some(slot_info) = slot_info
         && let Some(end) = wal_end
     {
-        // The relay may confirm a *tagged* position, a few bytes before the aligned one that it has reached.
+        // The relay may confirm a tagged position, which is short of the one that it has reached.
         let confirmed = slot::untagged(slot_info.confirmed_flush_lsn.unwrap_or_default());
         let behind = end.bytes_since(confirmed);
         if behind > 0 {

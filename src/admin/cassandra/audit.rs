@@ -1,14 +1,8 @@
 //! Implements `pgoutbox audit` for Cassandra: lists the rows that the relay will not read, and resends or accepts them.
 //!
-//! Rows are stored in time buckets, and ordered by their *offset*, a time-based UUID. A row stays *unread* if it is in a
-//! *stray bucket*, one whose name or partition number does not follow the configuration. It is listed until a resend has
-//! delivered it, or an operator accepts that it is not sent.
-//!
-//! A shard's *cursor* is the offset up to which it has read a topic. A resend request's *extension* holds the fields that
-//! earlier releases do not know, including `strays`: the offset ranges to read from stray buckets.
-//!
-//! `audit::settle` records rows as settled, so that later audits no longer list them. Times are grouped by their *minute*, a number
-//! that counts from 1970, and `Cursor::start(minute)` is the position before that minute's first row.
+//! A row stays *unread* if it is in a *stray bucket*, whose name or partition number does not
+//! follow the configuration. It is listed until a resend has delivered it, or an operator accepts
+//! that it is not sent. `audit::settle` then takes it off the list.
 
 use std::collections::BTreeMap;
 
@@ -28,9 +22,9 @@ use crate::primitives::timestamp::Timestamp;
 /// The number of offset ranges at which a resend request is full. It can be exceeded, because a minute is never split.
 const MAX_RANGES_PER_REQUEST: usize = 5000;
 
-/// The result of an audit of a *group*, which is a relay with all its shards.
+/// The result of an audit of a group.
 pub struct GroupAudit {
-    /// Requests the resends of the unread rows. Its field `connected` is the connection to Cassandra, which the audit uses too.
+    /// Requests the resends of the unread rows. The audit also uses its connection.
     pub resends: GroupResends,
     unread_rows: BTreeMap<StrayBucket, UnreadRows>,
 }
@@ -70,10 +64,9 @@ impl GroupAudit {
     /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns `None` if there are none.
     /// `only` is the option `--only`, which omits the later events of the rows' keys.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
-        // Of each shard's stored state, only `progress` matters here. It has the shard's cursor for each topic.
+        // A shard's `progress` has its cursor for each topic.
         let shards = self.resends.read_shards().await?;
 
-        // Divide the rows into one range per bucket and minute.
         let mut ranges_by_minute = BTreeMap::<_, Vec<_>>::new();
         for (bucket, rows) in &self.unread_rows {
             let cursors: Option<Vec<Offset>> = shards

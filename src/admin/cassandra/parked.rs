@@ -24,7 +24,6 @@ pub struct ParkedEvents {
 impl ParkedEvents {
     /// Connects, and reads the parked events of the configured shard.
     pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
-        // The connection belongs to the configured consumer group, and `own_state` is this shard's part of its state.
         let connection = GroupConnection::open(cassandra).await?;
         Self::read_shard(&connection.own_state(), cassandra).await
     }
@@ -71,7 +70,6 @@ impl ParkedEvents {
         after: Option<Place>,
         limit: usize,
     ) -> Vec<ParkedEventSummary> {
-        // A record's `fate` is its `ParkedState`.
         let found = self.index.selected(filter).filter(|(place, record)| {
             after.is_none_or(|after| *place > after) && states.contains(&record.fate)
         });
@@ -93,12 +91,11 @@ impl ParkedEvents {
 
     /// Converts a stored record to its line in the command's output.
     fn summarize(&self, (place, record): (Place, &ParkedRecord)) -> ParkedEventSummary {
-        // The summary uses PostgreSQL's terms for both backends. Its `schema` is the keyspace here.
+        // For Cassandra, the summary's `schema` is the keyspace.
         let (schema, table) = self.index.table();
         // `refusal` returns the history of the event's failed deliveries, or `None` if it has none.
         let rejection = record.refusal();
         let rejection = rejection.as_ref();
-        // If an operator has skipped the event, this says who did so, when and why.
         let skip = record.skip.as_ref();
         ParkedEventSummary {
             id: record.id.clone(),
@@ -159,7 +156,6 @@ fn display_columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
                 }
                 _ => None,
             };
-            // The value is complete, so no bytes are omitted.
             ParkedColumn { name: column.name.clone(), value, omitted_bytes: None }
         })
         .collect()

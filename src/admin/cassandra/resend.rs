@@ -1,9 +1,10 @@
-//! Implements `pgoutbox resend` for Cassandra. It stores one request for each shard of the *group* (a relay with all its
-//! shards), and combines the progress that they report. The running relays do the sending.
+//! Implements `pgoutbox resend` for Cassandra. It stores one request for each shard of the group,
+//! and combines the progress that they report. The running relays do the sending.
 //!
-//! Unless `--only` is given, a resend includes the *followers* of the selected events: the later events of their keys, so
-//! that each key ends on its newest event. A request's *extension* holds the options that earlier releases lack, such as `--only`.
-//! A request is identified by `asked_at`, the time at which it was made, and its `from` maps each topic to the cursor at which to start.
+//! Unless `--only` is given, a resend includes the *followers* of the selected events: the later
+//! events of their keys, so that each key ends on its newest event. A request is identified by
+//! `asked_at`, the time at which it was made, and its `from` maps each topic to the cursor at which
+//! to start.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,6 @@ use crate::routing::{Router, ordering_hash};
 
 /// Plans, requests, reports and cancels the resends of one group.
 pub struct GroupResends {
-    /// The connection to Cassandra, with the outbox table, the group, and the registry that holds its stored state.
     pub(super) connected: GroupConnection,
     config: Config,
 }
@@ -52,8 +52,6 @@ impl GroupResends {
         mut notes: Vec<String>,
     ) -> Result<ResendPlan<ResendRequest>, Failure> {
         let outbox = &self.connected.outbox;
-        // The forecast routes the selected events, and counts how many will be sent or omitted. Its `redirect` is the option
-        // `--to`.
         let mut forecast = ResendForecast::new(request.extension.to.clone());
         // A resend to another destination omits the keys that have parked events, so the forecast must know those keys. An ordinary
         // resend omits nothing: it parks the resent events of such a key behind those that are already parked.
@@ -67,7 +65,6 @@ impl GroupResends {
             let event_count = 1;
             forecast.add(&mut router, &outbox.event(topic, row, extra_headers), event_count);
         };
-        // `count` scans the rows that the request would resend, and calls `visit` for each.
         let ResendCount { events, followers, keys } =
             count(&self.connected, &request, visit).await?;
         if events == 0 {
@@ -75,8 +72,8 @@ impl GroupResends {
             return Err(Failure::definite(notes.join("; ")));
         }
         if request.extension.only {
-            // Fail if a destination is a compacted Kafka topic. Without the followers, compaction would keep an old event as the last
-            // record of its key.
+            // Without the followers, compaction would keep an old event as the last record of its
+            // key.
             refuse_compacted(&self.config, &forecast).await?;
         }
         forecast.later_events = followers;
@@ -96,7 +93,7 @@ impl GroupResends {
         for state_partition in registry.relay_states(group) {
             let index = ParkedIndex::read(&state_partition, &outbox.config.event_table).await?;
             let (keyspace, table) = index.table();
-            // A record's `fate` is its state. The index also has events in other states, such as dead letters.
+            // The index also has events in other states, such as dead letters.
             let parked = index.records.values().filter(|record| record.fate == ParkedState::Parked);
             for key in parked.filter_map(ParkedRecord::key) {
                 forecast.omit_parked_key(ordering_hash(&keyspace, &table, &key));
@@ -141,7 +138,6 @@ impl ResendStore for GroupResends {
 
         let mut request = ResendRequest {
             asked_at: Timestamp::now(),
-            // Each topic's starting cursor is added below.
             from: BTreeMap::new(),
             ids: ids
                 .iter()
@@ -155,7 +151,6 @@ impl ResendStore for GroupResends {
             extension: ResendExtension {
                 only: options.only,
                 to: options.validated_redirect(&self.config)?,
-                // Only `audit --resend` selects strays, which are rows outside the configured buckets.
                 strays: Vec::new(),
             },
             ..ResendRequest::default()
@@ -171,11 +166,11 @@ impl ResendStore for GroupResends {
                 continue;
             }
 
-            // Rows are stored in one bucket per minute, but a bucket can have a row of the next minute. So the search for the topic's
-            // first row starts one minute early. Minutes count from 1970, and the range includes the current minute.
+            // Rows are stored in one bucket per minute, but a bucket can have a row of the next
+            // minute. So the search for the topic's first row starts one minute early. The range
+            // includes the current minute.
             let start_minute = earliest.map_or(0, |time| minute_of(time) - 1);
             let end_minute = minute_of(Timestamp::now()) + 1;
-            // Search all rows of all partitions, whichever shard reads them.
             let all_partitions = whole_partitions(0..outbox.config.partitions);
             let first =
                 first_minute_with_rows(outbox, name, all_partitions, start_minute..end_minute)
@@ -231,7 +226,7 @@ impl ResendStore for GroupResends {
             .max_by_key(|stored_request| stored_request.asked_at)
             .ok_or_else(no_resend_failure)?;
 
-        // Collect the state of each shard that has this request. One that has not started it gets the default state.
+        // A shard that has not started this request gets the default state.
         let mut states = Vec::new();
         for (_, progress, stored_request) in &shards {
             if stored_request.as_ref().is_some_and(|stored| stored.asked_at == request.asked_at) {
@@ -261,8 +256,8 @@ impl ResendStore for GroupResends {
             .fix("upgrade all relays of the group, and request it again"));
         }
 
-        // `refused` describes the first few events that were not sent, `left_out` counts the keys that were omitted because they have
-        // parked events, and `waits` says why the resend is currently stalled.
+        // `refused` describes the first few events that were not sent, and `left_out` counts the
+        // keys that were omitted because they have parked events.
         let progress_per_shard = states.into_iter().map(|state| ResendProgress {
             sent: state.sent,
             not_sent: state.not_sent,
@@ -299,7 +294,6 @@ impl ResendStore for GroupResends {
             }
         }
         if !is_canceled {
-            // There was no resend to cancel.
             return Err(no_resend_failure());
         }
 

@@ -1,7 +1,7 @@
 //! Implements `pgoutbox wait` for Cassandra, which waits until the rows written before the command are delivered.
 //!
-//! Rows are ordered by a time-based UUID, and each shard stores a *cursor* per topic, up to which it has settled them. The
-//! wait is over once every cursor has passed the start of the command, and no earlier event is parked.
+//! The wait is over once every shard's cursors have passed the start of the command, and no earlier
+//! event is parked.
 
 use super::ParkedEvents;
 use crate::admin::wait::{DeliveryTarget, undeliverable};
@@ -17,9 +17,8 @@ use crate::relay::parked::{ParkedFilter, ParkedState};
 /// The rows to wait for: those that were written up to `time`.
 pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
-    /// The connection to the outbox, and to the stored state of the *group*: the relays that share the outbox.
     connection: GroupConnection,
-    /// For each shard to wait for, the partition of the state table that holds its lease and its parked events.
+    /// The stored state of each shard to wait for.
     shards: Vec<StatePartition>,
 }
 
@@ -31,7 +30,6 @@ impl WrittenRows {
     ) -> Result<Self, Failure> {
         let time = Timestamp::now();
         let connection = GroupConnection::open(cassandra).await?;
-        // `own_state` is the state of the selected shard, and `relay_states` lists those of all shards in the group.
         let shards = match config.shard_flag {
             Some(_) => vec![connection.own_state()],
             None => connection.registry.relay_states(&connection.group),
@@ -47,11 +45,11 @@ impl DeliveryTarget for WrittenRows {
         let mut obstacle = None;
         let cassandra = &self.connection.outbox.config;
         for shard in &self.shards {
-            // A shard stores its cursors in its lease row.
             let topics = self.connection.read_lease(shard).await?.progress.topics;
             let is_behind =
                 |name: &&String| topics.get(*name).is_none_or(|topic| topic.cursor < end);
-            // The relay deliberately reads rows only once they are this old, so that slow writes have time to arrive.
+            // The relay reads rows only once they are this old, so that slow writes have time to
+            // arrive.
             let delay = show_duration(cassandra.delay);
             let behind = cassandra.topics.iter().find(is_behind);
             if obstacle.is_none()

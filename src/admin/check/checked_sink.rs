@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::routing::Destination;
 
-/// A sink to check, with the destinations in it that a sample of the outbox rows would go to.
+/// A sink to check, with its sampled destinations.
 pub(super) struct CheckedSink<'a> {
     pub(super) config: &'a Config,
     /// The sink's position in `config.sinks`.
@@ -11,7 +11,7 @@ pub(super) struct CheckedSink<'a> {
     /// How findings name the sink, such as "sink `events`".
     pub(super) subject: String,
     pub(super) sampled_destinations: Vec<Destination>,
-    /// The sampled RabbitMQ destinations that need not be bound to a queue. Every route that leads to them has `unroutable:
-    /// drop`, which discards a message that reaches no queue.
+    /// The sampled RabbitMQ destinations that need not be bound to a queue. Every route that leads
+    /// to them has `unroutable: drop`.
     pub(super) optional_destinations: Vec<Destination>,
 }

@@ -1,4 +1,5 @@
-//! Warns, in `check` and `validate`, about CloudEvents settings that the relay can send but consumers may reject.
+//! Warns, in `check` and `config validate`, about CloudEvents settings that the relay can send but
+//! consumers may reject.
 
 use crate::config::{Config, TemplatePart};
 use crate::report::finding::Finding;
@@ -58,7 +59,6 @@ mod tests {
             let text = format!(
                 "source: {{postgres: {{url: x}}}}\nroutes: [{{cloudevents: {{source: '{source}'}}}}]"
             );
-            // The configuration has no file path and no environment variables.
             invalid_sources(&Config::parse(&text, None, &|_| None).unwrap()).len()
         };
         for source in

@@ -58,10 +58,9 @@ pub(super) async fn check_wal_mode(context: &Context<'_>, slot: Option<&SlotInfo
 
     run_check(&mut findings, "role", role::check(context)).await;
     run_check(&mut findings, "retention of WAL", wal::check_retention(context, slot)).await;
-    // This checks the configured path of the disk volume that holds the WAL.
+    // This checks the path of the disk volume that holds the WAL.
     run_check(&mut findings, "volume of WAL", wal::check_volume_path(context)).await;
     run_check(&mut findings, "outage settings", outage::check(context)).await;
-    // This checks whether logical decoding spills transactions to disk.
     run_check(&mut findings, "decoding", spill::check(context)).await;
     run_check(&mut findings, "failover", failover::check(context, slot)).await;
     run_check(&mut findings, "tables", table::check(context)).await;
@@ -98,11 +97,10 @@ pub(super) async fn check_polling_mode(
 
 /// Runs the remaining checks, which are the same in both source modes.
 pub(super) async fn check_any_mode(context: &Context<'_>) -> Vec<Finding> {
-    // Warn if a polling relay is configured to filter by replication origin, which only the WAL records.
     let mut findings = Vec::from_iter(origin::ignored_filter_warning(&context.config.source));
     run_check(&mut findings, "time zone", local_time::check(context)).await;
     run_check(&mut findings, "cleaning", cleaning::check(context)).await;
-    // This looks for rows whose status column has neither the `unsent` nor the `sent` value.
+    // This looks for rows whose status is neither `unsent` nor `sent`.
     run_check(&mut findings, "status values", other_status::check(context)).await;
     run_check(&mut findings, "receipts", receipts::check(context)).await;
     run_check(&mut findings, "schedule", schedule::check(context)).await;

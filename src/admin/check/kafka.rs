@@ -1,7 +1,7 @@
 //! Checks a Kafka sink, for `pgoutbox check`: whether its brokers are reachable, and its topics accept and retain all events.
 //!
-//! `sink::kafka::cluster` sends the metadata and configuration requests. This module turns the responses into findings. The submodule
-//! `faults` finds the settings and states that make one topic reject or lose events, and `topics` reports them for all topics.
+//! The submodule `faults` finds a topic's *faults*, which are the settings and states that make it
+//! reject or lose events. `topics` reports them for all topics.
 
 mod faults;
 mod topics;
@@ -21,8 +21,6 @@ const MAX_TOPICS: usize = 200;
 
 /// Connects to each broker, and checks the settings of the topics that events go to. `sink_started` says whether the
 /// caller could start the sink. If not, the caller reports that failure, and only the brokers are checked.
-///
-/// `sink.subject` is the label under which the findings are printed.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     kafka: &KafkaConfig,
@@ -42,7 +40,7 @@ pub(super) async fn check(
     }
 
     let mut findings = Vec::new();
-    // Check the topics that the routes name literally, and those that a sample of the outbox's rows would go to.
+    // Check the topics that the routes name literally, and the sampled ones.
     let mut names = BTreeSet::from_iter(literal_destinations(sink.config, sink.index));
     for destination in &sink.sampled_destinations {
         if let Destination::Topic(name) = destination {
@@ -59,7 +57,6 @@ pub(super) async fn check(
             let max_event_size = sink.config.source.limits().max_event_size;
             findings.extend(topics::check(&sink.subject, &cluster, max_event_size));
         }
-        // The warning reads "topics are not checked".
         Err(failure) => findings.push(Finding::not_checked(&sink.subject, "topics are", &failure)),
     }
     Ok(findings)
@@ -87,7 +84,6 @@ fn unreachable_broker_findings(
 ) -> Vec<Finding> {
     let finding = |broker: &Broker| {
         let Broker { id, address, connect_error } = broker;
-        // A reachable broker has no error, and gets no finding.
         let connect_error = connect_error.as_ref()?;
         let message = format!(
             "broker {id} advertises the address `{address}`, which is unreachable from this host: \

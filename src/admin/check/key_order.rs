@@ -1,15 +1,19 @@
-//! Warns, in `check` and `validate`, of routes that may split the events of one ordering key over several destinations or
-//! Kafka partitions, between which there is no order.
+//! Warns, in `check` and `config validate`, of routes that may split the events of one ordering key
+//! over several destinations or Kafka partitions, between which there is no order.
 //!
 //! The relay guarantees order only for the events of one key in one destination. The destination and the message key should
 //! therefore depend only on the ordering key, because any other value may differ between its events. This analysis uses
 //! the configuration and the tables' columns, and needs no events.
 //!
-//! A `TableRoute` is a route as it applies to one table. A placeholder of its templates is *varying* if its value may
-//! differ between the events of one key. A route's *splitting column* is a column outside the ordering key on which the route has a
-//! condition, so that it matches only some events of a key. A key is *absent* if the table has neither `order_by` nor an aggregate ID.
+//! A *name* in a template or a condition is a role, a column, or metadata such as `@table`. Names
+//! are *resolved*, so that a role and its column compare equal. The key *determines* a name if all
+//! its events have the same value for it, and any other placeholder is *varying*. A route's
+//! *splitting column* is a column outside the key on which the route has a condition, so that it
+//! matches only some events of a key. A key is *absent* if the table has neither `order_by` nor an
+//! aggregate ID.
 //!
-//! The submodule `key` describes a table's ordering key, and `route` defines `TableRoute`.
+//! The submodule `key` describes a table's ordering key, and `route` a route as it applies to one
+//! table.
 
 mod key;
 mod route;
@@ -51,6 +55,7 @@ fn with_missing_roles(config: &Config, table: &TableConfig, shapes: &[Shape]) ->
     completed
 }
 
+/// Returns the warnings for the routes that can match the events of `table`.
 fn check_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
     let key = OrderingKey::new(table);
     // Messages number the routes from 1. A route that cannot match this table's events is left out.
@@ -88,7 +93,6 @@ fn check_single_route(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Find
             show_template(topic)
         );
         let mut fix = format!("remove `${{{name}}}` from `{word}`");
-        // This is the `order_by` setting that would add `name` to the key, provided that `name` is a column.
         if let Some(order_by) = key.order_by_with(name) {
             fix.push_str(&format!(
                 "; or, if it is constant for each key, add it to the ordering key: `{order_by}`"

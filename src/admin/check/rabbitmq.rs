@@ -1,9 +1,8 @@
 //! Checks a RabbitMQ sink, for `pgoutbox check`: whether each destination is bound to a queue, whether those queues retain
 //! their messages, and whether the broker accepts the largest event.
 //!
-//! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the management API.
-//! The *sampled destinations* are those to which a sample of the outbox's existing rows is routed.
-//! The *topology* is the broker's exchanges, queues and bindings. `sink.subject` is the label under which the findings are printed.
+//! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the
+//! management API. The *topology* is the broker's exchanges, queues and bindings.
 
 mod bindings;
 mod management;
@@ -20,8 +19,8 @@ use crate::routing::Destination;
 use crate::sink::rabbitmq::ALARM_FIX;
 use crate::sink::start::FixedDestinations;
 
-/// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that failed. Only its limit on the size of a
-/// message is used here.
+/// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that
+/// failed.
 pub(super) async fn check(
     sink: &CheckedSink<'_>,
     rabbitmq: &RabbitMqConfig,
@@ -40,7 +39,7 @@ pub(super) async fn check(
         return findings;
     };
 
-    // Check the destinations that the routes name literally, and those that the sampled rows would go to.
+    // Check the destinations that the routes name literally, and the sampled ones.
     let literals = sink.config.targets(sink.index).filter_map(literal_destination);
     let destinations: BTreeSet<_> = literals
         .chain(sink.sampled_destinations.iter().filter_map(exchange_and_routing_key))
@@ -56,7 +55,6 @@ pub(super) async fn check(
     let mut topology = match Box::pin(read_topology).await {
         Ok(topology) => topology,
         Err(failure) => {
-            // The warning reads "bindings and queues are not checked".
             let what = "bindings and queues are";
             findings.push(Finding::not_checked(&sink.subject, what, &failure));
             return findings;
@@ -96,8 +94,7 @@ fn optional_destinations(sink: &CheckedSink<'_>) -> BTreeSet<(String, String)> {
         required.extend(route.dead_letter().and_then(literal_destination));
     }
 
-    // The loop above covers only literal destinations, so the sampled ones are added here. The caller has classified them:
-    // the field `sink.optional_destinations` lists those that need no queue, and all others need one.
+    // The loop above covers only literal destinations, so the sampled ones are added here.
     let required_by_rows = sink
         .sampled_destinations
         .iter()

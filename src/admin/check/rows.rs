@@ -39,9 +39,8 @@ const MAX_RECENT_TABLES: usize = 10;
 pub(super) async fn sample(context: &Context<'_>) -> RowSample {
     let config = context.config;
     let mut sample = RowSample::default();
-    // `check` warns of routes that *split* an ordering key: they send its events to several destinations, and so lose their order. The
-    // tables' shapes only refine those warnings. So the routes are first checked without shapes, which are read only if that gives a
-    // warning.
+    // The tables' shapes only refine the warnings about routes that split an ordering key. So the
+    // routes are first checked without shapes, which are read only if that gives a warning.
     let known_shapes = &[];
     let has_order_warnings = !split_key_warnings(&config.to_generic(), known_shapes).is_empty();
     if has_order_warnings {
@@ -67,10 +66,10 @@ async fn read_recent_rows(context: &Context<'_>) -> Result<Vec<OutboxEvent>, Fai
     let mut events = Vec::new();
     for table in tables.iter().take(MAX_RECENT_TABLES) {
         let read = async |order_by: String| {
-            // `PageQuery` reads a batch of rows within a byte limit, and needs a distinct number for each row. A random number
-            // below 10^15 is practically unique, whereas numbering the rows in order would sort the whole table.
+            // `PageQuery` needs a distinct number for each row. A random number below 10^15 is
+            // practically unique, whereas numbering the rows in order would sort the whole table.
             let sort_key = "(random() * 1e15)::bigint";
-            // The query can also select a text by which the caller recognizes each row later, which a sample does not need.
+            // A sample need not recognize its rows later.
             let row_identity = None;
             let rows = format!(
                 "{} {order_by} LIMIT {MAX_RECENT_ROWS}",
@@ -82,15 +81,16 @@ async fn read_recent_rows(context: &Context<'_>) -> Result<Vec<OutboxEvent>, Fai
                 max_event_bytes: source.limits.max_event_size,
             };
             let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
-            // `read` can verify that the server has not restarted since the caller identified it. A sample needs no such check.
+            // A sample needs no check that the server has not restarted.
             let server_run = None;
             PageQuery { statement_limits, is_for_delivery: false, ..PageQuery::new(rows) }
                 .read(session, table, server_run, limits)
                 .await
         };
 
-        // The newest rows are found by the column that numbers the inserts, or else by the creation time. Without either,
-        // the age of the writing transaction is used, negated so that the youngest has the highest value.
+        // The newest rows are found by the order column, or else by the creation time. Without
+        // either, the age of the writing transaction is used, negated so that the youngest has the
+        // highest value.
         let column = table.order_sql().or_else(|| table.created_at_sql());
         let newest_first = format!("ORDER BY {} DESC", column.as_deref().unwrap_or("-age(xmin)"));
         let page = match read(newest_first).await {

@@ -38,7 +38,6 @@ pub(super) async fn check(
     match recent {
         Some(Ok(rows)) => findings.extend(validate_rows(&config, rows)),
         Some(Err(failure)) => {
-            // The warning reads "recent rows are not checked".
             findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure));
         }
         None => {}
@@ -57,7 +56,6 @@ pub(super) fn rule_findings(loaded: &registry::LoadedSchemas) -> Vec<Finding> {
 fn validate_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
     let mut router = Router::new(config);
     let mut valid_count = 0;
-    // This maps the text of each violation to its number of rows and the first such row.
     let mut violations = BTreeMap::new();
     for row in rows {
         match router.route(row, &Transaction::default()) {
@@ -67,7 +65,6 @@ fn validate_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
                     valid_count += 1;
                 }
             }
-            // The event's error code shows whether a schema is what makes it undeliverable.
             Routed::Undeliverable(event) if SCHEMA_CODES.contains(&event.code) => {
                 let (count, _) = violations.entry(event.reason.to_string()).or_insert((0, event));
                 *count += 1;

@@ -1,8 +1,8 @@
 //! Checks the routes, schema registries and sinks for `pgoutbox check`, to find problems that `run` would meet only when it
 //! sends an event.
 //!
-//! Each sink is *probed*, that is, started and stopped again. Kafka and RabbitMQ also get checks of their destinations.
-//! Those are the destinations that the routes name literally, and the ones that a sample of the outbox rows would go to.
+//! Each sink is *probed*, that is, started and stopped again. Kafka and RabbitMQ also get checks of
+//! their destinations.
 
 use super::checked_sink::CheckedSink;
 use super::{kafka, rabbitmq};
@@ -37,8 +37,7 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     }
     findings.extend(super::schemas::check(config, sample.recent).await);
 
-    // Both lists hold `(sink index, destination)`. A destination is *optional* if it needs no RabbitMQ queue, because all its
-    // routes have `unroutable: drop`.
+    // Both lists hold `(sink index, destination)`. An optional destination needs no RabbitMQ queue.
     let mut required = Vec::new();
     let mut optional = Vec::new();
     for (index, destination) in sample.destinations {
@@ -50,7 +49,6 @@ pub(super) async fn check(config: &Config, sample: RowSample) -> Result<Vec<Find
     let sampled = [required, optional.clone()].concat();
     // A fixable failure, such as a missing table or privilege, is already reported by the checks of the source.
     if let Some(failure) = sample.failure.filter(|it| it.class() != FailureClass::Fixable) {
-        // The warning reads "destinations of existing rows are not checked".
         findings.push(Finding::not_checked(
             "routes",
             "destinations of existing rows are",
@@ -154,7 +152,6 @@ fn probe_detail_findings(subject: &str, details: &ProbeDetails) -> Vec<Finding> 
 /// Reports whether the sink could connect, and lists the destinations that its routes name literally.
 fn connection_finding(SinkProbe { sink, outcome }: SinkProbe) -> Finding {
     let subject = format!("sink `{sink}`");
-    // `kind` is the sink's word for a destination, such as "topic".
     match outcome {
         Ok(FixedDestinations { kind, names, .. }) if names.is_empty() => {
             Finding::ok(subject, format!("connected; {kind}s depend on the events"))

@@ -139,7 +139,7 @@ fn find_column<'a>(table: &'a FoundOutbox, names: &str) -> Option<&'a str> {
     names.split(' ').find_map(column).map(String::as_str)
 }
 
-/// Removes underscores and case, so that `event_type` and `EventType` compare equal.
+/// Returns the normalized form of a name, so that `event_type` and `EventType` compare equal.
 fn normalize(name: &str) -> String {
     name.replace('_', "").to_ascii_lowercase()
 }

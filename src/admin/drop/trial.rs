@@ -26,13 +26,11 @@ pub async fn plan_trial(
     // The URL may lead through a connection pooler, such as PgBouncer.
     let settings = Settings { may_be_pooled: true, ..Settings::from_config(&config)? };
     let session = connection::open_primary(&config, &settings, "pgoutbox drop").await?;
-    // `only_prints` is set below if the trial printed its events instead of sending them. Undelivered events then do not
-    // prevent the drop, because no consumer waits for them.
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
-        // A temporary slot leaves neither a slot nor stored state behind, so the only possible step concerns the publication.
-        // `limit_to_trial_objects` ensures that the publication is dropped only if a trial has created it.
+        // A temporary slot leaves neither a slot nor stored state behind, so the only possible step
+        // concerns the publication. It is dropped only if a trial has created it.
         let requested_slot = None;
         let mut slotless_trial = DropTarget::find(&session, &config.source, requested_slot).await?;
         slotless_trial.limit_to_trial_objects();
@@ -59,9 +57,9 @@ pub async fn plan_trial(
         NamedRelay::Unreadable(failure) => {
             return Err(failure.fix("connect as the role that ran the trial, or as a superuser"));
         }
-        // There is neither state nor a slot in this database. A trial that failed early may still have created the
-        // publication and the schema. Without stored state, the plan knows a relay's publication only from the configuration.
-        // So the configuration is changed to describe an unsharded relay with the slot `name`.
+        // A trial that failed early may have created the publication and the schema, but neither
+        // state nor a slot. The plan then knows the publication only from the configuration, so
+        // that is changed to describe an unsharded relay with the slot `name`.
         NamedRelay::Absent if !has_slot_in_this_database(&session, &name).await? => {
             // `for_shard` derives the slot's name from `set_name`. Without shards, the two names are the same.
             config.source.sharding.set_name = Some(name.clone());
@@ -98,7 +96,6 @@ fn not_a_trial(name: &str, stored: &StoredState, deployment: &Deployment, url: &
     let mut fix = "to remove it, name its configuration file: `pgoutbox drop -c FILE`".to_owned();
     if deployment.kind == DeploymentKind::Unknown {
         let mut example = vec!["pgoutbox", "init", "--example", "--url", url, "--slot", name];
-        // `Source::Tables` means that the relay polls.
         if stored.source() == Source::Tables {
             example.push("--poll");
         }

@@ -1,12 +1,7 @@
 //! Converts the options of Confluent's or Apicurio's AvroConverter into a route's `avro` settings, for `pgoutbox import`.
 //!
-//! Debezium has one converter for each *part* of a record, the key and the value. pgoutbox has a subject for each part, but
-//! one registry and one *framing*, which is the way a record carries its schema ID. Differences and assumptions are
-//! recorded in the connector, for the import's summary.
-//!
-//! [`EventRouter`] has the options of Debezium's outbox transformation. [`Mapping`] and [`Node`] are the YAML to write.
-//! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the
-//! result refers to the environment variable `variable` instead.
+//! Debezium configures the key's and the value's converter separately. pgoutbox has a subject for
+//! each, but one registry and one *framing*, which is the way a record carries its schema ID.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, encoding};

@@ -1,9 +1,5 @@
 //! Chooses which connector `pgoutbox import` converts, and which Kafka Connect worker it runs on, when a file has several.
 //! An ambiguous choice is an error that tells the user which flag resolves it.
-//!
-//! A [`Candidate`] is a connector in the file. Its `assumptions` are sentences for the import's summary.
-//! [`FileContents`] lists the errors of the parts that could not be parsed as `unreadable`. Two sets of options have the same
-//! `comparison_key` if they are equal apart from the connector's name.
 
 use std::collections::HashMap;
 

@@ -2,8 +2,6 @@
 //!
 //! Kafka Connect accepts short aliases for a class, and Confluent Cloud has names of its own. This module replaces them
 //! with the full class names, which the rest of the import compares against.
-//!
-//! An *implied* setting is one that is not in the imported file, and so is never reported as unused.
 
 use super::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 use super::worker::{CONVERTER_OPTIONS, JSON_CONVERTER};
@@ -112,7 +110,7 @@ pub(super) fn expand_aliases(options: &mut Options) {
 
 /// Adds the options of Debezium that a Confluent Cloud connector implies.
 pub(super) fn add_cloud_options(options: &mut Options) {
-    // Returns an option's value and flags the option as read, so that the import does not report it as unused.
+    // The lookup flags the option as read.
     let read = |options: &Options, name: &str| {
         options.find(name).inspect(|it| it.is_read.set(true)).map(|it| it.value.clone())
     };

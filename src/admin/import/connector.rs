@@ -1,7 +1,4 @@
 //! Gives the steps of `pgoutbox import` access to a connector's options, and collects their notes for the summary.
-//!
-//! Every lookup flags the options that it finds as *read*. The import finally reports the unread options as having no
-//! pgoutbox equivalent.
 
 use std::cell::RefCell;
 

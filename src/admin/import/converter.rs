@@ -1,11 +1,6 @@
 //! Builds a route's `converters` setting from the connector's converters and type handling modes, for `pgoutbox import`.
 //!
-//! A *part* of a record is `key`, `value` or `header`, and each has its own converter. The *envelope* is the object that
-//! the EventRouter wraps around the payload to add further columns. Encodings that pgoutbox cannot reproduce are
-//! recorded as differences for the import's summary.
-//!
-//! The *router* is that EventRouter, Debezium's outbox transform.
-//! Its *placements* list those further columns, each with its target: the envelope, a header or the partition.
+//! Encodings that pgoutbox cannot reproduce are recorded as differences.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -265,8 +260,6 @@ fn add_value_settings(
 
     if is_enveloped && converter == Converter::JsonWithSchema {
         let prefix = connector.first_of(&["topic.prefix", "database.server.name"]);
-        // The prefix may contain a Kafka Connect reference, `${…}`, which is translated to pgoutbox's syntax. If that is impossible, the
-        // generated configuration takes the prefix from the environment variable `TOPIC_PREFIX`.
         let prefix = reference::translate_for_template(
             prefix.map_or("", |it| it.value.trim()),
             "TOPIC_PREFIX",

@@ -1,9 +1,4 @@
 //! Builds `source.postgres.url` from the connector's JDBC settings, for `pgoutbox import`. No password is copied into it.
-//!
-//! *Translating* a value converts its `${…}` references to pgoutbox's syntax, and percent-encodes its other text. If that is impossible,
-//! or the value is a secret, the URL refers to an environment variable instead, such as `PGSSLMODE`.
-//!
-//! A value's `notes` become comments in the generated configuration, and `record_assumption` adds a sentence to the import's summary.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::reference::{ImportedValue, secret_reference, translate_for_url, variable_for};
@@ -20,7 +15,6 @@ const PARAMETERS: [(&str, &str); 5] = [
 /// Returns a URL of the form `postgres://USER@HOST:PORT/DATABASE?…`, with the comments to write above it.
 pub(super) fn url(connector: &DebeziumConnector) -> ImportedValue {
     let mut notes = Vec::new();
-    // Translates one option. The environment variable `variable` replaces a value that cannot be translated.
     let mut part = |option: &str, variable: &str, default: &str| {
         let Some(setting) = connector.get(option) else {
             // The port has the same default in Debezium, so using it assumes nothing.

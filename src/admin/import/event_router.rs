@@ -1,7 +1,5 @@
 //! Reads the settings of a connector's outbox EventRouter transform, for `pgoutbox import`: which columns it uses, and
 //! where in the record it puts them.
-//!
-//! The connector remembers which of its options were read, and the import later reports all others as unknown.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::regex_router::RegexRouter;
@@ -76,7 +74,6 @@ impl<'a> EventRouter<'a> {
 
         let transforms = connector.get("transforms");
         let names: Vec<&str> = transforms.into_iter().flat_map(Setting::items).collect();
-        // This is set once the loop has passed the EventRouter.
         let mut prefix = None;
         let mut reads_logical_messages = false;
         let mut unsupported_transforms = Vec::new();
@@ -97,7 +94,7 @@ impl<'a> EventRouter<'a> {
                 Some(EVENT_ROUTER_CLASS) => prefix = Some(option_prefix),
                 Some(MESSAGE_DECODER_CLASS) => reads_logical_messages = true,
                 class => {
-                    // Reading the transform's options keeps them from also being reported as unknown.
+                    // Reading the transform's options keeps them from being reported as unknown.
                     connector.read_with_prefix(&option_prefix);
                     let class = class.and_then(|class| class.rsplit('.').next());
                     unsupported_transforms
@@ -128,7 +125,7 @@ impl<'a> EventRouter<'a> {
 
     /// Returns the first of these options that has a value. `names` are alternative names of one option.
     pub(super) fn first_of(&self, names: &[&str]) -> Option<&'a Setting> {
-        // Every name is looked up, so that none of them is reported as unknown.
+        // Every name is looked up, so that all of them are flagged as read.
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();
         found.first().copied()
     }

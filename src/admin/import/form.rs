@@ -1,8 +1,11 @@
 //! Finds Debezium connectors and Kafka Connect workers in a file, for `pgoutbox import`.
 //!
-//! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them. Forms nest: a Compose
-//! file can hold a script, which holds JSON. Each reader passes the texts that it finds back to
-//! [`FileContents::read_embedded`]. Nothing is executed, and no other file is opened.
+//! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them.
+//! Forms nest: a Compose file can hold a script, which holds JSON. Each reader passes the texts
+//! that it finds back to [`FileContents::read_embedded`]. A reader's `text` begins on `line` of the
+//! imported file, and the reader adds what it finds to `contents`. Nothing is executed, and no
+//! other file is opened. The work for one file is limited by counting *items*: YAML or JSON values,
+//! words of a script, and lines.
 //!
 //! - `properties` parses Java properties, and `flat` finds a connector or worker in such a list of names and values.
 //! - `json` reads JSON, `tree` searches YAML and JSON documents, and `resource` recognizes the Kubernetes resources in them.
@@ -31,8 +34,7 @@ use crate::config::{ConfigError, Location};
 /// How deeply forms may be nested. Deeper text is ignored.
 const MAX_DEPTH: usize = 5;
 
-/// The limit on the *items* that are read from one file, including its embedded texts. An item is a unit of parsing work: a YAML
-/// or JSON value, a word of a script, or a line.
+/// The limit on the items that are read from one file, including its embedded texts.
 const MAX_ITEMS: usize = 200_000;
 
 /// The most items that are counted for an embedded text that fails to parse. It is a small share of [`MAX_ITEMS`], so that one
@@ -66,7 +68,7 @@ pub(super) struct FileContents {
     pub(super) unreadable: Vec<ConfigError>,
     /// How deeply the text that is being read is nested. It is 0 for the file itself.
     depth: usize,
-    /// How many values, words and lines have been read.
+    /// How many items have been read.
     items: usize,
     /// How many bytes of embedded text have been read.
     nested_bytes: usize,
@@ -78,7 +80,7 @@ pub(super) struct Candidate {
     pub(super) options: Options,
     /// The name of the `KafkaConnect` resource that runs the connector, if it is deployed with the Strimzi operator.
     pub(super) cluster: Option<String>,
-    /// The assumptions that were made while reading the connector, as sentences for the import's summary.
+    /// The assumptions that were made while reading the connector.
     pub(super) assumptions: Vec<String>,
 }
 

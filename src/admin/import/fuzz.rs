@@ -11,10 +11,8 @@ pub fn debezium(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
     let Ok(yaml) = import(&request).map(|it| it.yaml) else { return };
-    // Listing the scalar values parses the whole document.
     scalars(&yaml).unwrap_or_else(|error| panic!("{error}:\n{yaml}"));
 
-    // Parse the input again, to get the Debezium connector's settings.
     let connector = request.connector().expect("what was read before");
     let password = connector.get("database.password").map_or("", |setting| &setting.value);
     // A variable reference is not a secret, and text that also occurs elsewhere in the input may be copied from there.

@@ -1,8 +1,4 @@
 //! Builds a `kafka` sink from the properties of the connector's Java producer, for `pgoutbox import`.
-//!
-//! A value can contain references, such as `${HOST}`. `translate_value(value, variable)` converts them to pgoutbox's syntax. If that
-//! is impossible, the result refers to the environment variable `variable` instead, which the user must set.
-//! `variable_for` builds such a variable's name: `KAFKA` and `linger.ms` give `KAFKA_LINGER_MS`.
 
 mod login;
 mod certificates;
@@ -56,7 +52,6 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let producer = Producer { connector };
     let mut kafka = Mapping::default();
     let mut properties = Mapping::default();
-    // An imported value has its `text`, and `notes` that become YAML comments above it.
     let brokers = brokers(producer);
     kafka.set_with_comments(brokers.notes, "brokers", brokers.text);
 
@@ -97,8 +92,8 @@ fn brokers(producer: Producer<'_>) -> ImportedValue {
     translate_value(&brokers.collect::<Vec<_>>().join(","), "KAFKA_BROKERS")
 }
 
-/// Adds each custom partitioner, interceptor and serializer to the differences from Debezium that the import reports to the user,
-/// because pgoutbox cannot run Java classes.
+/// Records each custom partitioner, interceptor and serializer as a difference, because pgoutbox
+/// cannot run Java classes.
 fn report_plugins(producer: Producer<'_>) {
     let is_custom_partitioner = |class: &&Setting| !class.value.ends_with(".DefaultPartitioner");
     let custom_partitioner = producer.get("partitioner.class").filter(is_custom_partitioner);

@@ -19,8 +19,6 @@ pub(super) fn reject_masked_columns(
     router: &EventRouter<'_>,
     tables: &Tables,
 ) -> Result<(), ConfigError> {
-    // A *placement* is an entry of the EventRouter's `table.fields.additional.placement`. It adds a further column to the message, for
-    // example as a header.
     let additional_columns: Vec<&str> =
         router.placements.iter().map(|it| it.column.as_str()).collect();
     let mut sent_columns = additional_columns.clone();
@@ -74,8 +72,7 @@ fn matcher<'a>(
     setting: &'a Setting,
     tables: &Tables,
 ) -> Result<impl Fn(&str) -> bool + 'a, String> {
-    // `compile_regex` returns a regex that must match the whole text, and an unanchored one. Debezium matches its patterns against
-    // the whole of `schema.table.column`, and ignores case.
+    // Debezium matches its patterns against the whole of `schema.table.column`, and ignores case.
     let [full_match, _] =
         compile_regex(&format!("(?i){}", setting.items().collect::<Vec<_>>().join("|")))?;
     // The full column name is unknown if the import had to guess the table, or if the table's name has a wildcard or a `${…}`

@@ -16,7 +16,7 @@ const MAX_REGEX_NESTING: u32 = 32;
 /// How many intermediate names one expansion may build in total.
 const MAX_PARTIAL_NAMES: usize = MAX_NAMES * 64;
 
-/// The largest character class that is expanded. A larger one, such as the ten digits, becomes `*`.
+/// The largest character class that is expanded. A larger one becomes `*`.
 const MAX_CLASS_CHARS: usize = 9;
 
 #[derive(Debug, PartialEq, Eq)]

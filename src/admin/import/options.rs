@@ -24,7 +24,7 @@ pub(super) struct Setting {
     /// The value without surrounding whitespace, which Kafka Connect removes too.
     pub(super) value: String,
     pub(super) location: Location,
-    /// Whether the import has looked the option up. Unread options are finally reported as unused.
+    /// Whether the import has looked the option up.
     pub(super) is_read: Cell<bool>,
 }
 

@@ -1,10 +1,4 @@
 //! Converts Debezium Server's RabbitMQ options to a `rabbitmq` sink and a route's destination, for `pgoutbox import`.
-//!
-//! The `translate_…` functions convert the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result refers
-//! to the environment variable in their second argument instead, such as `AMQP_HOST`. `secret_reference` does the same, but never copies
-//! literal text. Each result has the `text` to write, and `notes` that become YAML comments.
-//!
-//! `record_assumption` and `record_difference` add a sentence to the summary that the command prints for the user.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;

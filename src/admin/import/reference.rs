@@ -1,8 +1,9 @@
 //! Translates option values for `pgoutbox import`, and keeps secrets out of the generated configuration.
 //!
-//! A *reference* is a placeholder such as `${HOST}`, in the syntax of Kafka's config providers, Debezium Server, Compose or
-//! a shell. It is translated to pgoutbox's `${env:…}` or `${file:…}`. If that is impossible, the whole value is replaced
-//! by a reference to the environment variable in the parameter `variable`, with a note that tells the user to set it.
+//! A reference has the syntax of Kafka's config providers, Debezium Server, Compose or a shell. It
+//! is translated to pgoutbox's `${env:…}` or `${file:…}`. If that is impossible, the whole value is
+//! replaced by a reference to the environment variable in the parameter `variable`, with a note
+//! that tells the user to set it.
 
 /// A value for the generated configuration.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Merges the inputs of `pgoutbox import` into the options that the connector would run with.
 //!
-//! `--set` takes precedence over the connector's own options. These take precedence over the converter flags, and those
-//! over the settings of the Kafka Connect worker. Each guess is recorded in the summary that the command prints.
+//! `--set` takes precedence over the connector's own options. These take precedence over the
+//! converter flags, and those over the settings of the Kafka Connect worker.
 //!
 //! The *converter flags* are `--key-converter`, `--value-converter` and `--header-converter`. Like the worker, they apply only to a
 //! self-managed Kafka Connect, and not to Debezium Server or Confluent Cloud.
@@ -75,11 +75,9 @@ impl ImportRequest<'_> {
             apply_environment(&mut options, contents.server_environments, &mut summary)?;
         }
         for (name, value) in self.overrides {
-            // The name may have the prefix that Debezium Server puts before its options. An *implied* setting is one that is
-            // not in the file.
             let setting = Setting::implied(without_server_prefix(name), value);
-            // The import finally reports each option whose `is_read` flag is still false as unused. `Setting::implied` sets that flag, so
-            // clear it again, or an unused `--set` would go unreported.
+            // `Setting::implied` flags the setting as read. Clear that flag, or an unused `--set`
+            // would go unreported.
             options.set(Setting { is_read: false.into(), ..setting });
         }
 
@@ -90,11 +88,9 @@ impl ImportRequest<'_> {
                 return Err(ConfigError::invalid(NO_LOCATION, message));
             }
             if !is_debezium_server {
-                // Translate Confluent Cloud's own options, such as `output.data.format`, to the Debezium options that they imply.
                 class::add_cloud_options(&mut options);
             }
         } else {
-            // `chosen.cluster` is the connector's `strimzi.io/cluster` label, if it has one, which names its worker.
             let has_worker_file = workers.is_some();
             let worker = choice::choose_worker(
                 workers.unwrap_or(contents.workers),
@@ -119,7 +115,6 @@ impl ImportRequest<'_> {
         for setting in &mut options.settings {
             validate_and_resolve(setting, &mut summary)?;
         }
-        // Replace short class names, such as `EventRouter`, with the full ones.
         class::expand_aliases(&mut options);
         Ok(DebeziumConnector::new(options, summary))
     }

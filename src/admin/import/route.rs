@@ -1,10 +1,8 @@
-//! Builds the single route that `pgoutbox import` writes, which reproduces the destination, value and headers of the
-//! records of Debezium's outbox transform, the EventRouter. Whatever the route cannot reproduce is recorded as a difference for the
-//! import's summary. A [`Mapping`] is a YAML mapping.
+//! Builds the single route that `pgoutbox import` writes, which reproduces the destination, value
+//! and headers of the EventRouter's records. Whatever the route cannot reproduce is recorded as a
+//! difference.
 //!
-//! A *placement* adds a column to the record: as a header, as the partition, or as a field of the *envelope*, the object
-//! that wraps the payload.
-//! Its *alias* is the name of that header or field.
+//! A placement's *alias* is the name of its header or envelope field.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
@@ -47,7 +45,7 @@ pub(super) fn route(
     }
 
     let mut skipped_transforms = router.unsupported_transforms.clone();
-    // A RegexRouter transform renames topics. It counts as skipped if it could not be merged into the route's topic.
+    // A RegexRouter counts as skipped if it could not be merged into the route's topic.
     if let Some(regex_router) = &router.regex_router
         && !topic.applies_regex_router
     {
@@ -141,8 +139,6 @@ impl ImportedRoute {
         let server = connector.first_of(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
         let mut event = Mapping::of("mode", "structured");
-        // The server name may contain a Kafka Connect reference, `${…}`, that pgoutbox cannot resolve. The generated configuration then
-        // reads the name from the environment variable `TOPIC_PREFIX` instead.
         event.set(
             "source",
             format!(

@@ -1,11 +1,6 @@
 //! Builds `source.postgres` for `pgoutbox import`: the connection, the slot, the tables and the logical messages.
 //!
 //! The relay adopts Debezium's slot and publication if it can, so that it continues where the connector has stopped.
-//!
-//! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result
-//! refers to the environment variable `variable` instead. `secret_reference` does the same, but never copies literal text.
-//! An `ImportedValue` is the resulting text, with `notes` that become YAML comments. `EventRouter` holds the settings of
-//! Debezium's outbox transformation. `connector.record_assumption` adds a sentence to the summary that the import prints.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::database;

@@ -1,5 +1,4 @@
-//! Collects what `pgoutbox import` reports on standard error: the environment variables to set, the assumptions that it
-//! made, and the ways in which consumers will see different records than with Debezium.
+//! Collects the summary of `pgoutbox import`, which is printed on standard error.
 
 use std::collections::BTreeSet;
 use std::fmt;

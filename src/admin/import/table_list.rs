@@ -60,9 +60,8 @@ fn expand_item(
     suffix: &str,
 ) -> Result<Vec<String>, ExpansionError> {
     let name = item.replace(r"\.", ".");
-    // An item with a variable, such as `${env:TABLE}`, cannot be expanded, so it must be a plain name apart from that variable.
-    // `translate_value` rewrites Kafka Connect's variables in pgoutbox's syntax. If a variable has no equivalent, it substitutes
-    // the environment variable that its second argument names.
+    // An item with a variable, such as `${env:TABLE}`, cannot be expanded, so it must be a plain
+    // name apart from that variable.
     let translated = translate_value(&name, "OUTBOX_TABLE");
     let has_variable = translated.text != name;
     if has_variable {

@@ -2,9 +2,6 @@
 //!
 //! The relay adopts Debezium's slot, so it would silently skip the events of an omitted table. When in doubt, the import
 //! therefore either fails or keeps the table. `init` reports a kept table that is not an outbox.
-//!
-//! Debezium lists tables as regular expressions. `expand_table_list` appends `item_suffix` to each of them, and converts the results to
-//! table names, in which `*` is a wildcard. `record_assumption` adds a sentence to the summary that the import prints for the user.
 
 use regex::Regex;
 
@@ -171,8 +168,8 @@ impl<'a> Predicate<'a> {
             pattern.value.replace(prefix, &regex::escape(prefix))
         };
 
-        // Case is ignored, because the table list may spell a name differently than the database does.
-        // `compile_regex` returns two forms of the expression, of which the first matches only a whole name.
+        // Case is ignored, because the table list may spell a name differently than the database
+        // does.
         let [topics, _unanchored] =
             compile_regex(&format!("(?i){text}")).map_err(|it| pattern.invalid(&it))?;
         let is_negated = router.is_true("negate");

@@ -148,7 +148,6 @@ fn imported_connectors_match_their_equivalent_configurations() {
             Config::parse(&yaml, NO_CONFIG_FILE, &dummy_env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
         let expected = fs::read_to_string(&file).unwrap();
-        // The equivalent configuration is parsed without a file path or environment variables.
         let mut expected = Config::parse(&expected, NO_CONFIG_FILE, &|_| None).unwrap();
 
         // Debezium has no equivalent of `headers_from`, which takes additional headers from a column.

@@ -3,8 +3,7 @@
 //! Debezium matches the regular expression against the *routing column*, which pgoutbox treats as the aggregate type. The
 //! replacement refers to the capture groups in Java's syntax. A RegexRouter transform can then rename the result.
 //!
-//! A placeholder that names no capture group may be a *variable*, such as `${STAGE}`, which the deployment substitutes.
-//! `translate_reference` converts a variable to pgoutbox's syntax, such as `${env:STAGE}`, or returns `None` if it cannot.
+//! A placeholder that names no capture group may be a reference to a variable, such as `${STAGE}`.
 
 use super::event_router::EventRouter;
 use super::reference;
@@ -49,10 +48,8 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<ImportedTopic, ConfigErr
         None => vec!["0".to_owned(), "1".to_owned(), "routedByValue".to_owned()],
     };
     let is_group = |name: &String| groups.contains(name);
-    // This is the placeholder for the routing column, such as `${aggregate_type}`.
     let aggregate_type_template = router.role_template(Role::AggregateType);
 
-    // Each placeholder must be a capture group or a variable.
     for part in &parts {
         if let (ReplacementPart::Placeholder(name), Some(setting)) = (part, replacement)
             && !is_group(name)
@@ -146,7 +143,6 @@ fn captures_whole_value(regex: &str) -> bool {
 
 /// Returns the numbers and the names of the capture groups, or the reason why `regex` is invalid.
 fn capture_groups(regex: &str) -> Result<Vec<String>, String> {
-    // `compile_regex` returns the expression with and without anchors. Both forms have the same groups.
     let [_anchored, regex] = compile_regex(regex)?;
     let names = regex.capture_names().flatten().map(str::to_owned);
     Ok((0..regex.captures_len()).map(|number| number.to_string()).chain(names).collect())

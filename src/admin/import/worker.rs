@@ -1,8 +1,5 @@
 //! Reads a Kafka Connect worker's settings for `pgoutbox import`, and applies those that a connector inherits: the
 //! converters and the producer's properties.
-//!
-//! A *setting* is one option with its value. The import's summary reports every setting that the import has not read as unused.
-//! An *implied* setting is not in the imported file, and is never reported. `set_default` adds a setting unless its option is set.
 
 use super::options::{Options, Setting};
 use crate::config::{ConfigError, Scalar, Tree};
@@ -37,7 +34,7 @@ pub(super) struct Worker {
     pub(super) name: Option<String>,
     /// The options, named as in `connect-distributed.properties`.
     pub(super) options: Options,
-    /// The assumptions that were made while reading the worker, as sentences for the import's summary.
+    /// The assumptions that were made while reading the worker.
     pub(super) assumptions: Vec<String>,
 }
 
@@ -176,10 +173,8 @@ impl Worker {
             let renamed = |name: String| Setting { name, is_read: true.into(), ..setting.clone() };
             let is_login = ["security.", "sasl.", "ssl."].iter().any(|it| name.starts_with(it));
             if inherited_converters.contains(&name) {
-                // This is a converter's class, such as `key.converter`.
                 connector.set(renamed(name.to_owned()));
             } else if inherited_converters.iter().any(|converter| name.starts_with(converter)) {
-                // This is an option of a converter, such as `key.converter.schemas.enable`.
                 connector.set_default(renamed(name.to_owned()));
             } else if let Some(property) = name.strip_prefix("producer.") {
                 connector.set_default(renamed(format!("producer.override.{property}")));

@@ -316,7 +316,6 @@ mod tests {
             file.set("map", Mapping::of(&text, &*text));
             let yaml = render(&file);
             prop_assert!(!yaml.contains(|c| c != '\n' && is_unprintable(c)), "{yaml:?}");
-            // `scalars` parses the YAML, and returns each scalar value with its path.
             let read = scalars(&yaml).map_err(|error| TestCaseError::fail(format!("{error}: {yaml}")))?;
             let read: Vec<_> = read.into_iter().map(|it| (it.path, it.text)).collect();
             let paths = [text.clone(), "list[0]".to_owned(), format!("map.{text}")];

@@ -1,6 +1,13 @@
 //! Runs the steps of `pgoutbox init` on a PostgreSQL server. Each step first checks whether it is needed, so that the
 //! command can be repeated.
 //!
+//! `options.is_manual` is true for `pgoutbox init`, whose operator can be asked through `observer`,
+//! and false for an unattended `run --init`. A `backfill` value is `Some(true)` for
+//! `--existing send`, `Some(false)` for `--existing skip`, and `None` while that is undecided.
+//!
+//! The functions of `live` run their SQL on the connected database, instead of writing it into a
+//! script.
+//!
 //! This file has the order of the steps, and those for outbox tables, the publication and grants. The submodules add
 //! the others as methods of [`Init`]:
 //!
@@ -81,7 +88,6 @@ pub(super) async fn run_steps(
     let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     // The configuration must divide the rows among shards in the same way as the stored state.
-    // A *pending* shard belongs to a new set, to which `reshard` has not yet handed over.
     let stored_shards = shards::verify(session, &config.source).await?;
     if stored_shards.get(config.source.sharding.own_shard).is_some_and(Member::is_pending) {
         return init
@@ -94,7 +100,7 @@ pub(super) async fn run_steps(
         shards::verify(session, &config.source).await?;
     }
 
-    // `Table` is polling mode, which needs neither a publication nor a slot.
+    // Polling needs neither a publication nor a slot.
     if config.source.mode == SourceMode::Table {
         init.ensure_state_tables().await?;
         if !is_connected_as_relay {
@@ -106,13 +112,13 @@ pub(super) async fn run_steps(
         return init.record_schedule_columns().await;
     }
 
-    // In WAL mode, each shard has its own publication. An unsharded relay counts as one shard. A relay without `slot` uses a
-    // temporary slot and stores nothing, so the steps that concern stored state are left out for it.
+    // Each shard has its own publication. A relay without `slot` uses a temporary slot and stores
+    // nothing, so the steps that concern stored state are left out for it.
     for shard in &config.all_shards() {
         let mut init = init.for_shard(shard);
         if let Some(name) = &shard.source.slot {
-            // Record newly configured tables in the stored state before they are published. Their rows then count as unprocessed, even if
-            // a relay that still has the old configuration skips them.
+            // Added tables must be registered before they are published. `register_added_tables`
+            // explains why.
             init.register_added_tables(name).await?;
         }
         init.ensure_publication().await?;
@@ -223,7 +229,8 @@ impl Init<'_> {
             };
             self.report("created", &format!("table {name}{how}"))?;
         }
-        // Warn of payload columns that refer to large objects. `is_manual` is false under `run --init`, where the relay logs this itself.
+        // Warn of payload columns that refer to large objects. Under `run --init`, the relay logs
+        // this itself.
         if self.options.is_manual {
             for finding in &preflight::large_object::check_payload_columns(&catalog) {
                 self.warn(finding)?;
@@ -325,7 +332,6 @@ impl Init<'_> {
             coverage = preflight::coverage(session, config, &catalog).await?;
         }
 
-        // Warn of tables that lack a replica identity, and fail on the first problem that could not be repaired.
         for table in &coverage.without_replica_identity {
             let warning = preflight::replica_identity_warning(source, table);
             self.report("warning", &format!("{}: {}", warning.subject, warning.message))?;

@@ -12,8 +12,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::report::finding::Level;
 
-/// Creates the inbox unless it exists, and grants access to the database role `role`, if one is given. `observer` shows each completed
-/// step to the operator, as a verb and its object.
+/// Creates the inbox unless it exists, and grants access to the database role `role`, if one is
+/// given.
 pub async fn create(
     settings: &Settings,
     role: Option<&str>,

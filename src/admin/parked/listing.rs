@@ -1,7 +1,7 @@
 //! Pages through the parked keys and events of either backend, for the HTTP endpoint.
 //!
-//! A page continues after a cursor instead of an offset, so deliveries between two requests make it neither omit nor repeat an
-//! entry. A *queue* is the waiting events of one sink, table and ordering key.
+//! A page continues after a cursor instead of an offset, so deliveries between two requests make it
+//! neither omit nor repeat an entry.
 
 use super::ParkedTable;
 use crate::outbox::Place;
@@ -9,6 +9,7 @@ use crate::postgres::store::parked;
 use crate::primitives::failure::Failure;
 use crate::report::parked::{EventSelection, ListedEvent, ListedQueue};
 
+/// One page of entries, which are ordered by a cursor of the type `C`.
 pub struct ListingPage<T, C> {
     pub entries: Vec<T>,
     /// The cursor after which the next page begins, or `None` if this is the last page.
@@ -16,7 +17,7 @@ pub struct ListingPage<T, C> {
 }
 
 impl ParkedTable {
-    /// Returns a page of the queues whose hashes exceed `after`.
+    /// Returns a page of the queues of waiting events whose hashes exceed `after`.
     pub async fn list_queues(
         &self,
         after: Option<i64>,
@@ -55,8 +56,9 @@ impl ParkedTable {
     }
 }
 
-/// Keeps the `limit` entries with the lowest cursors, and any that share the last one's cursor, which the next page would miss.
-/// If a next page exists, `entries` must have more than `limit`.
+/// Keeps the `limit` entries with the lowest cursors. It also keeps any that share the last one's
+/// cursor, because the next page would miss them. If a next page exists, `entries` must have more
+/// than `limit`.
 fn first_page<T, C: Ord + Copy>(
     mut entries: Vec<T>,
     limit: usize,

@@ -1,4 +1,5 @@
-//! Waits until every running shard has acknowledged a pause or a resume, for the commands of those names.
+//! Waits until every running shard has acknowledged the change that `pgoutbox pause` or
+//! `pgoutbox resume` has stored.
 //!
 //! A shard that holds neither its slot nor its lease needs no acknowledgement, because it reads the pauses before it sends again.
 
@@ -24,6 +25,7 @@ pub enum SinkState {
     Resumed,
 }
 
+/// The outcome of waiting for the shards to acknowledge a change.
 #[derive(Debug)]
 pub enum Confirmation {
     /// Every running shard has applied the change, and has nothing in flight to a paused sink.
@@ -68,6 +70,7 @@ pub async fn until_confirmed(
     }
 }
 
+/// Reads the stored pauses and the acknowledgements of the shards in `set` once.
 async fn check(
     session: &mut RenewedSession,
     config: &Config,
@@ -92,7 +95,7 @@ async fn check(
     let mut confirmation = Confirmation::NoRelayRunning;
     let Members(members) = Members::read(session, set).await?;
     for member in members {
-        // A pending shard still waits for `reshard` to hand the outbox over, so it sends nothing.
+        // A pending shard sends nothing before the handover.
         if !member.is_running || member.is_pending() {
             continue;
         }

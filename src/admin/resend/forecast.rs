@@ -1,5 +1,5 @@
-//! Predicts what the relay will do with the events that a resend selects. Both backends fill one forecast
-//! while they count the selected events, and the command prints it as the plan.
+//! Predicts what the relay will do with the events that a resend selects. Each backend fills in the
+//! forecast while it counts those events, and the command prints it as the plan.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -13,12 +13,12 @@ const MAX_DESTINATIONS_PER_SINK: usize = 1000;
 /// The number of selected events for each expected outcome.
 #[derive(Debug, Default)]
 pub struct ResendForecast {
-    /// The topic or exchange that the operator has requested in place of the routed destinations, if any.
+    /// The destination that replaces the routed ones, if the resend is a redirect.
     pub redirect: Option<ResendTarget>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// The sendable events that the relay may still omit, because their key has parked events. The relay resends a key that is parked
-    /// because of an outage, but omits a key whose own event was rejected. For these keys, the stored error does not show which applies.
+    /// The sendable events that the relay may still omit. Their key has parked events, and the
+    /// stored error does not show whether an outage or a rejection has parked them.
     pub uncertain: u64,
     /// The sendable events that the redirect sends to another destination than their route would.
     pub diverted: u64,
@@ -28,8 +28,8 @@ pub struct ResendForecast {
     pub unrouted: u64,
     /// The events that the redirect cannot apply to, such as those for RabbitMQ when it names a topic.
     pub not_redirectable: u64,
-    /// The selected events that do not match the filter, but come after a matching event with the same ordering key.
-    /// A resend includes them so that consumers receive each key's newest event last.
+    /// The selected events that do not match the filter, but come after a matching event with the
+    /// same ordering key.
     pub later_events: u64,
     /// The number of sendable events for each sink and routed destination.
     by_destination: BTreeMap<SinkIndex, HashMap<Destination, u64>>,

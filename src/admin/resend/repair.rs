@@ -1,8 +1,8 @@
 //! Plans the resends that repair incomplete keys, and removes the entries that an operator dismisses, for `pgoutbox resend`.
 //!
-//! An `IncompleteEntry` records the first event that a resend did not deliver for a key, and that resend's *redirect*: the
-//! destination that replaced the routed one, if any. The entry's field `to` is the redirect, and `missing.event` is the event's ID.
-//! An entry without a key means that any key of its table may be incomplete.
+//! An `IncompleteEntry` records the first event that a resend did not deliver for a key, in
+//! `missing`, and that resend's redirect, in `to`. An entry without a key means that any key of its
+//! table may be incomplete.
 
 use super::{ResendJobs, ResendOptions};
 use crate::postgres::jobs::resend::SelectedRow;
@@ -75,8 +75,8 @@ impl ResendOptions {
 impl ResendJobs {
     /// Removes `entries` from the stored list of incomplete keys without resending anything.
     pub async fn dismiss(&self, entries: Vec<IncompleteEntry>) -> Result<(), Failure> {
-        // The list is stored under `set_name`, the name of the relay or of its set of shards. The transaction locks the relay's state while
-        // the list is edited. `commit_without_saving` commits the edits to the list, and does not write the state itself.
+        // The transaction locks the relay's state while the list is edited, but does not write the
+        // state itself.
         let transaction = StateTransaction::begin(&self.session, &self.set_name).await?;
         let removals = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Remove));
         incomplete::apply_edits(&self.session, &self.set_name, &removals).await?;

@@ -1,7 +1,7 @@
 //! Checks that `pgoutbox reshard` can succeed, before it creates anything.
 //!
-//! The *handover* is the transaction that switches from the old shards to the new ones. `Shard { index: 0, count: n }` is
-//! the first of `n` shards, and represents its whole set in these checks.
+//! `Shard { index: 0, count: n }` is the first of `n` shards, and represents its whole set in these
+//! checks.
 
 use super::ReshardPlan;
 use crate::config::{PostgresConfig, Shard, SourceMode};
@@ -22,11 +22,10 @@ impl ReshardPlan<'_> {
         let old_shards = self.shard_sources(self.current_count);
         let target_count = self.options.target_count;
         let is_wal_mode = source.mode == SourceMode::Wal;
-        // Some settings cannot be combined with shards.
         if let Some(obstacle) = source.sharding_conflict() {
             return Err(Failure::configuration(obstacle));
         }
-        // Every old shard must have stored state. `own_shard` identifies the shard that a source configuration is for.
+        // Every old shard must have stored state.
         for source in &old_shards {
             if self.stored_shards.get(source.sharding.own_shard).is_none() {
                 return Err(shards::missing_state_failure(source));
@@ -71,10 +70,8 @@ impl ReshardPlan<'_> {
         let extra_table_oids = Vec::new();
         let catalog = Catalog::read(&self.session, new, extra_table_oids).await?;
         let publication = &new.publication;
-        // Every table that is configured by name must exist.
         catalog.require_named(new)?;
         for table in catalog.tables.values() {
-            // This fails if the table's rows cannot be assigned to shards.
             if let Some(Err(failure)) = &table.shard_key {
                 return Err(failure.clone());
             }
@@ -93,7 +90,6 @@ impl ReshardPlan<'_> {
             }
         }
 
-        // Another relay may read the same publication only if the operator has allowed that with `--share-publication`.
         let slot = new.slot.as_deref().unwrap_or_default();
         if new.mode == SourceMode::Wal
             && !self.options.share_publication
@@ -110,8 +106,8 @@ impl ReshardPlan<'_> {
     /// Fails if a slot that does not belong to this relay has the name of a new shard.
     async fn validate_slots(&self) -> Result<(), Failure> {
         let target_count = self.options.target_count;
-        // `replaced` describes the set that the previous reshard has replaced, and `of` is its number of shards. If that equals
-        // `target_count`, its leftover slots have the names needed now. They are no conflict, because the command drops them first.
+        // If the previous reshard has replaced a set of `target_count` shards, its leftover slots
+        // have the names needed now. They are no conflict, because the command drops them first.
         if let Some(replaced) = self.stored_shards.replaced()
             && replaced.of == target_count
             && replaced.has_slots

@@ -1,7 +1,7 @@
 //! Turns the sample row of a `pgoutbox config test` case into the event that the source would read.
 //!
-//! No database is available, so column types are declared in the test or inferred from the YAML values. A `SampleValue` is
-//! one named value in the test file.
+//! No database is available, so column types are declared in the test or inferred from the YAML
+//! values.
 
 use std::sync::Arc;
 

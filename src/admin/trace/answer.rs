@@ -1,7 +1,7 @@
 //! Builds the result of `pgoutbox trace` for one event: its state, a one-sentence summary and the operator's next step.
 //!
-//! The parent module gathers the facts, and then calls the method of [`TracedEvent`] for the state that it has found.
-//! Constants such as `AUDIT` and `WAIT` are displayed as the command lines of those `pgoutbox` commands.
+//! The parent module gathers the facts, and then calls the method of [`TracedEvent`] for the state
+//! that it has found.
 
 use serde::Serialize;
 
@@ -120,7 +120,7 @@ impl TracedEvent {
             ..Self::new(&parked.id, Some(&table))
         };
 
-        // `fate` is the event's state in `pgoutbox.parked`. A halted event is reported as parked.
+        // A halted event is reported as parked.
         match (parked.fate, &event.behind) {
             (ParkedState::Skipped, _) => event.with_state(EventState::Skipped, "skipped"),
             (ParkedState::Dead, _) => {

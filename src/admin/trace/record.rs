@@ -179,7 +179,7 @@ async fn decode_avro_with_route(
     // Apicurio's serializers can put the schema ID in a header, whose name depends on the part and on the kind of ID.
     let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
     let header_value = record.header(&schema_id_header).flatten();
-    // `split` separates the schema ID, if any, from the Avro data. The route's framing says whether the ID is a prefix or a header.
+    // The route's framing says whether the schema ID is a prefix or a header.
     let Some((schema_id, data)) =
         bytes.as_ref().and_then(|bytes| avro.framing.split(bytes, header_value))
     else {

@@ -66,7 +66,6 @@ pub(super) async fn normalize_id(
 ) -> Result<BTreeMap<&'static str, String>, Failure> {
     let mut found = BTreeMap::new();
     for name in types {
-        // `INHERITED` keeps the SQL session's own timeouts.
         let rows = query_ignoring_invalid_id(
             session,
             "converting the ID",
@@ -92,7 +91,6 @@ pub(super) async fn find(
 ) -> Result<Vec<OutboxRow>, Failure> {
     let mut rows = Vec::new();
     for (config, RelayView { state, catalog, .. }) in shards.iter().zip(views) {
-        // Pair each table with the `WHERE` clause that selects the target.
         let queries: Vec<_> = match target {
             TraceTarget::Id(id) => {
                 let query = |table: &Arc<Table>| {

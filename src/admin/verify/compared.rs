@@ -1,12 +1,9 @@
 //! Holds the events that `pgoutbox verify` expects in Kafka, matches records to them, and gives each a verdict. It does
 //! no I/O.
 //!
-//! An event takes 88 bytes, whatever its size, because it is known only by its *identity*: a hash of its sink, topic,
-//! key and ID. If the events do not fit in memory, they are split into ranges of their keys' hashes, and each range is
-//! compared in a *pass* of its own. A pass calls `add` for every row, then `finish_adding`, then `match_record` for
-//! every record, and finally `finish_pass`.
-//!
-//! An event's *current topic* is the one that the current routes choose for it.
+//! An event takes the same memory whatever its size, because it is known only by its identity. Each
+//! pass compares one range of the keys' hashes. A pass calls `add` for every row, then
+//! `finish_adding`, then `match_record` for every record, and finally `finish_pass`.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
@@ -73,8 +70,8 @@ pub(super) struct ComparedEvent {
     pub(super) insert_order: i64,
     /// The row's creation time since the Unix epoch, or [`UNKNOWN_TIME`].
     pub(super) created_micros: i64,
-    /// The partition that has the event's first record, or is expected to have it if none has been found yet. The partitions of all
-    /// compared topics are numbered consecutively, so this index also identifies the sink and the topic.
+    /// The index of the partition that has the event's first record, or is expected to have it if
+    /// none has been found yet.
     pub(super) partition_index: u32,
     pub(super) status: RowStatus,
     /// Whether the payload is NULL. The record may then be a tombstone, which compaction eventually removes.
@@ -90,7 +87,7 @@ pub(super) struct ComparedEvent {
     pub(super) receipt: ReceiptKey,
     /// The [`id_hash`] of its ID header, which identifies its record under any topic and key.
     pub(super) id_hash: u32,
-    /// A number that stands for the event's combination of table and aggregate type.
+    /// The number of the event group.
     pub(super) group: u32,
     pub(super) evidence: Evidence,
 }
@@ -131,8 +128,8 @@ pub(super) enum Verdict {
     Missing,
     /// The event's record follows that of a later event of its key, and the later event was not redelivered after it.
     OutOfOrder,
-    /// The key's last record is a duplicate or resend of this event, although the key has a newer event. This verdict is
-    /// given in addition to `Found` or `OutOfOrder`.
+    /// The key is stale, and its last record repeats this event. This verdict is given in addition
+    /// to `Found` or `OutOfOrder`.
     Stale,
     /// The event has no record, and needs none because of this status.
     Absent(RowStatus),

@@ -50,7 +50,7 @@ pub enum ElsewhereResult {
 }
 
 impl EventsElsewhere {
-    /// Counts one event. `disposition` is the part of its receipt that names the sink, destination and cluster.
+    /// Counts one event.
     pub(super) fn add(&mut self, disposition: &Disposition, result: ElsewhereResult) {
         self.count += 1;
         match result {

@@ -1,12 +1,14 @@
-//! Numbers the combinations of table and aggregate type, so that an event in memory needs only four bytes for both.
+//! Numbers the event groups, so that an event in memory needs only four bytes for its table and
+//! aggregate type.
 //!
-//! `pgoutbox verify` uses these *groups* to suggest `resend` commands that cover the missing events, and as few others as possible.
+//! `pgoutbox verify` uses the event groups to suggest `resend` commands that cover the missing
+//! events, and as few others as possible.
 
 use std::collections::HashMap;
 
 use crate::outbox::{OutboxEvent, Role, RoleSource, types};
 
-/// With this many groups, events of further aggregate types are grouped by their table alone.
+/// With this many event groups, events of further aggregate types are grouped by their table alone.
 const MAX_GROUPS: usize = 100_000;
 
 /// PostgreSQL's `FirstNormalObjectId`. Enums and domains have at least this OID.
@@ -21,7 +23,7 @@ pub(super) struct EventGroup {
     pub(super) aggregate_type: Option<String>,
 }
 
-/// All groups seen so far. A group's number is its index in `groups`.
+/// All event groups seen so far. An event group's number is its index in `groups`.
 #[derive(Debug, Default)]
 pub(super) struct EventGroups {
     groups: Vec<EventGroup>,
@@ -29,7 +31,8 @@ pub(super) struct EventGroups {
 }
 
 impl EventGroups {
-    /// Returns the number of the event's group, and creates the group if it is new. `table` is the table's index.
+    /// Returns the number of the event group of `event`, and adds that group if it is new. `table`
+    /// is the table's index.
     pub(super) fn get_or_insert(&mut self, table: usize, event: &OutboxEvent) -> u32 {
         let mut group = EventGroup { table, aggregate_type: selectable_aggregate_type(event) };
         if self.groups.len() >= MAX_GROUPS && !self.numbers.contains_key(&group) {
@@ -44,7 +47,7 @@ impl EventGroups {
         number
     }
 
-    /// Returns the table index of the group with this number.
+    /// Returns the table index of the event group with this number.
     pub(super) fn table(&self, number: u32) -> usize {
         self.groups.get(number as usize).map_or(0, |group| group.table)
     }

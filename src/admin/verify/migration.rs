@@ -4,6 +4,10 @@
 //! The expected records always come from the relay's router. If a record's row was deleted, a made-up *stand-in row* is
 //! routed instead, and only the encodings and header names are compared.
 //!
+//! *Theirs* is the record that Debezium wrote, and *ours* is the one that pgoutbox would send. An
+//! *envelope* is a JSON value that holds the payload in a `payload` member, beside other columns. A
+//! route builds one if it has the setting `value`.
+//!
 //! A [`Cluster`] is one of the configured Kafka clusters. Its field `logs` is the client that lists and reads its topics.
 //!
 //! [`pair`] compares Debezium's record with the expected one. To find a fix for a difference, [`changes`] lists other route settings,
@@ -75,7 +79,6 @@ pub async fn compare(
 
     let clusters = Cluster::all(config).await?;
     let mut config = config.clone();
-    // Load the routes' schemas from their registries, so that the router can encode records.
     registry::resolve_route_schemas(&mut config.routes, registry::LoadPurpose::Command).await?;
     let tables = OutboxTables::read(&session, &config, request.topic).await?;
 
@@ -117,10 +120,8 @@ impl Migration<'_> {
     /// Compares the topics that the configuration sends to. It also searches the cluster's other topics if a route could
     /// produce any topic name, or if no record was found for some route or expected topic.
     async fn compare_cluster(&mut self, cluster: &Cluster<'_>) -> Result<(), Failure> {
-        // These are the topics to which a sample of the outbox rows is routed.
         let topics_of_rows = self.matcher.topics_of_rows(cluster).await?;
-        // `configured` has the cluster's topics that those rows or a route's template can produce. `others` has the rest, sorted with the
-        // most similar names first.
+        // `others` is sorted with the most similar names first.
         let (configured, others) = cluster.split_topics(&topics_of_rows);
         self.compare_topics(cluster, configured).await?;
         if cluster.has_route_to_any_topic()
@@ -147,7 +148,6 @@ impl Migration<'_> {
         cluster: &Cluster<'_>,
         topics_of_rows: &BTreeSet<String>,
     ) -> Vec<String> {
-        // These are the routes and topics that the configuration would use for the records compared so far.
         let MigrationReport { routes, expected_topics, .. } = &self.report;
         let unused = cluster.routes().filter(|(index, _)| !routes.contains(index));
         let unused = unused.map(|(index, _)| format!("no record was found for `routes[{index}]`"));

@@ -1,7 +1,7 @@
 //! Tracks the Kafka partitions that `pgoutbox verify` reads, and which of their records Kafka may have removed.
 //!
-//! Each partition gets a *partition index* that is unique across all topics and sinks, so that an event in memory can
-//! refer to its sink, topic and partition with one number.
+//! With the partition index, an event in memory can refer to its sink, topic and partition with one
+//! number.
 //!
 //! A partition's *deletion cutoff*, `deleted_until_ms`, is the time up to which Kafka's retention may have deleted records. An event from
 //! before the cutoff is not reported as missing. The cutoff is `None` if no record of the compared period was deleted.

@@ -1,15 +1,10 @@
 //! Consults the receipts of processed events that have no record, before `pgoutbox verify` reports them as missing.
 //!
-//! An event's *current topic* is the one that the current routes choose for it. The event was *handled* by an earlier
-//! configuration only if a receipt names another destination, and none names the current topic. A receipt's
-//! *disposition* holds its outcome, sink and destination.
+//! An event was *handled* by an earlier configuration only if a receipt names another destination,
+//! and none names the current topic.
 //!
 //! The events are taken in batches, and the receipts are read page by page for each batch, so memory does not grow with
 //! the number of either.
-//!
-//! A [`Comparison`] is one run of the command. Its `groups` give each event's table, and its `logs` read each sink's topics.
-//! [`Evidence`] is what is known about an absent event: with `Explained`, it is not reported as missing. The other values
-//! give the likely reason why it is missing.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -67,9 +62,8 @@ impl Comparison<'_> {
         on_progress: &mut dyn FnMut(&str, f64),
     ) -> Result<(), Failure> {
         let groups = &self.groups;
-        // The events without a record get the indexes `0..absent_count`, sorted by table and creation time.
+        // The events without a record get the indexes `0..absent_count`.
         let absent_count = self.events.move_absent_to_front(|event| groups.table(event.group));
-        // `clusters` determines which configured Kafka sink, if any, can read the cluster that a receipt names.
         let clusters = ConnectedClusters::new(self.config, &self.logs);
         for start in (0..absent_count).step_by(BATCH_EVENTS) {
             #[expect(clippy::cast_precision_loss, reason = "only shown")]
@@ -202,10 +196,8 @@ impl Comparison<'_> {
             self.events.set_evidence(index, evidence);
         }
 
-        // Read the records at those offsets.
         for (topic, records) in expected {
             let Some(logs) = self.logs.get(&topic.sink).cloned() else { continue };
-            // `check_records` reads each record's event ID from its headers, and calls `on_result` once per expected record.
             let headers = self.headers.clone();
             let config = self.config;
             let on_result = |index: usize, state: RecordState<'_>| {
@@ -225,9 +217,8 @@ impl Comparison<'_> {
 
     /// Judges an event by what the topic has at the offset in its receipt.
     ///
-    /// A receipt for an earlier route's topic is trusted unless that topic contradicts it. It does not if retention or compaction has
-    /// `Removed` the record, if the topic is `Unreadable`, or if the record has no ID header (`WithoutId`). The remaining state, `Lost`,
-    /// means that the offset holds another event or lies beyond the partition's end.
+    /// A receipt for an earlier route's topic is trusted unless that topic contradicts it. Only the
+    /// state `Lost` does that.
     fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
         let is_current_topic = receipt.precedence == ReceiptPrecedence::CurrentTopic;
         // If the receipt may come from another Kafka cluster than the one that was read, an absent record does not prove a loss.
@@ -257,12 +248,12 @@ impl Comparison<'_> {
         if is_resent(record) {
             return false;
         }
-        // An identity is a hash of the sink, topic, key and ID. If the record has this event's identity, the comparison has already read
-        // it. As the event is still absent, the record must have been matched with another table's row that has the same ID and key.
+        // If the record has this event's identity, the comparison has already read it. As the event
+        // is still absent, the record must have been matched with another table's row that has the
+        // same ID and key.
         if record_identity(topic, record) == self.events.get(index).map(|event| event.identity) {
             return false;
         }
-        // The report calls a record without a row *unknown*.
         if self.was_counted_as_unknown(topic, record) {
             self.report.retract_unknown(topic, record);
         }
@@ -290,6 +281,7 @@ impl DecidingReceipt {
     }
 }
 
+/// Ranks a receipt with these `whereabouts` and this `disposition`.
 fn precedence(
     whereabouts: Whereabouts,
     current_topic: &ComparedTopic,

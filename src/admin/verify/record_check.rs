@@ -43,9 +43,9 @@ pub(super) enum RecordState<'a> {
 /// Expected records by partition and offset. After a topic was recreated, several receipts can name one offset.
 type RecordsByOffset = HashMap<(u32, i64), Vec<ExpectedRecord>>;
 
-/// Calls `on_result` once for each of `expected`, with its event index and state. Each partition is read from the lowest
-/// to the highest expected offset. `headers` names the headers that can hold the event ID.
-/// `logs` is the client that reads the cluster's topics.
+/// Calls `on_result` once for each of `expected`, with its event index and state. Each partition is
+/// read from the lowest to the highest expected offset. `headers` names the headers that can hold
+/// the event ID. `logs` reads the topic.
 pub(super) async fn check_records(
     config: &Config<PostgresConfig>,
     logs: &TopicLogs,
@@ -61,7 +61,7 @@ pub(super) async fn check_records(
         return Ok(());
     }
 
-    // Get the range of offsets that each partition still has. An expected offset outside that range can be judged without a read.
+    // An expected offset outside the range that a partition still has can be judged without a read.
     let since_ms = None;
     let retained = logs.spans(&topic.name, since_ms).await?;
     let mut pending = RecordsByOffset::new();
@@ -88,7 +88,8 @@ pub(super) async fn check_records(
         Ok(()) if pending.is_empty() => return Ok(()),
         Ok(()) if is_compacted(config, topic).await? => RecordState::Removed,
         Ok(()) => RecordState::Lost,
-        // `Fixable` failures include denied access, which is to be expected for a topic that no route uses any more.
+        // Fixable failures include denied access, which is to be expected for a topic that no route
+        // uses any more.
         Err(failure) if failure.class() == FailureClass::Fixable => RecordState::Unreadable,
         Err(failure) => return Err(failure),
     };
@@ -130,7 +131,7 @@ async fn read_pending(
 fn covering_spans(pending: &RecordsByOffset) -> Vec<PartitionSpan> {
     let mut spans = HashMap::new();
     for &(partition, offset) in pending.keys() {
-        // `end` is exclusive. `is_truncated` only reports that retention has deleted earlier records, and does not affect a read.
+        // `end` is exclusive, and `is_truncated` does not affect a read.
         let single =
             PartitionSpan { partition, start: offset, end: offset + 1, is_truncated: false };
         let span = spans.entry(partition).or_insert(single);

@@ -1,11 +1,7 @@
 //! Reads a topic for `pgoutbox verify`, and matches its records with the events of the outbox rows.
 //!
-//! A record and its event have the same *identity*, a hash of the sink, topic, key and event ID. A record that matches no
-//! event is looked up in the tables by its ID, and is reported as *unknown* if that finds no row either.
-//!
-//! If the events do not fit in memory, the topic is read in several *passes*, each of which compares some of the keys.
-//! A [`Comparison`] holds the state of the command: the events of the current pass, a reader for each Kafka sink (`logs`),
-//! and the report. A *span* is the range of offsets to read in one partition.
+//! A record that matches no event is looked up in the tables by its ID, and is reported as unknown
+//! if that finds no row either. A *span* is the range of offsets to read in one partition.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -61,7 +57,6 @@ impl Comparison<'_> {
         let spans = logs.spans(&topic.name, since).await?;
         for span in &spans {
             let partition_index = self.partitions.index_of(topic, span.partition, &logs);
-            // This notes whether Kafka has already deleted the start of the span, which would explain a missing record.
             self.partitions.begin_reading(partition_index, span);
         }
 
@@ -90,15 +85,13 @@ impl Comparison<'_> {
         self.look_up_unmatched().await
     }
 
-    /// Matches one record with its event, and counts it if it is a duplicate or a resend. `partition_index` identifies the record's
-    /// partition in `self.partitions`, which numbers the partitions of all compared topics.
+    /// Matches one record with its event, and counts it if it is a duplicate or a resend.
     fn process_record(
         &mut self,
         topic: &ComparedTopic,
         partition_index: u32,
         mut record: TopicRecord,
     ) {
-        // Remove any JSON encoding that a Kafka Connect converter gave the ID. The result is owned only if that has changed the ID.
         if let Some(Cow::Owned(id)) = record.id.as_deref().map(normalize_id_header) {
             record.id = Some(id);
         }

@@ -1,7 +1,7 @@
 //! Collects the report of `pgoutbox verify`, which compares outbox rows with Kafka records.
 //!
-//! During the comparison, an event is known only by its *identity*, a hash of its sink, topic, key and ID. A final scan
-//! of the tables *resolves* the identities in the report to IDs and keys.
+//! During the comparison, an event is known only by its identity. A final scan of the tables
+//! *resolves* the identities in the report to IDs and keys.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -35,7 +35,7 @@ pub struct VerifyReport {
     pub elsewhere: EventsElsewhere,
     /// Events that were delivered after a later event of their ordering key.
     pub out_of_order: Deviation,
-    /// Ordering keys whose last record is a duplicate or resend of an older event.
+    /// The ordering keys that are stale.
     pub stale: Deviation,
     /// Duplicate records, except those that `pgoutbox resend` wrote.
     pub copies: Deviation,
@@ -161,8 +161,8 @@ impl VerifyReport {
         });
     }
 
-    /// Completes the report once its identities are resolved. `tables` are the names of the compared tables.
-    /// `groups` are the combinations of table and aggregate type by which the fixes select events.
+    /// Completes the report once its identities are resolved. `tables` are the names of the
+    /// compared tables.
     pub(super) fn finish(&mut self, groups: &EventGroups, tables: &[String]) {
         self.unknown.count = self.unknown.count.saturating_sub(self.retracted_unknown);
         if self.unknown.count == 0 {
@@ -235,7 +235,7 @@ impl Deviation {
 }
 
 impl VerifyReport {
-    /// Counts an event under its verdict, which is the result of comparing the event with the records of its topic.
+    /// Counts an event under its verdict.
     pub(super) fn add_verdict(
         &mut self,
         event: &ComparedEvent,

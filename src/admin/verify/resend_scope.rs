@@ -1,8 +1,8 @@
-//! Builds the `pgoutbox resend` commands that `pgoutbox verify` suggests for missing, stale or out-of-order events.
-//! An event is *stale* if it is the last record of its key, although the key has a newer event.
+//! Builds the `pgoutbox resend` commands that `pgoutbox verify` suggests for missing or
+//! out-of-order events and stale keys.
 //!
-//! The commands cover every affected event, and as few others as the filters of `resend` allow. A few events are selected
-//! by their IDs. More are selected by creation time and *group*, which is a numbered pair of table and aggregate type.
+//! The commands cover every affected event, and as few others as the filters of `resend` allow. A
+//! few events are selected by their IDs. More are selected by creation time and event group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,14 +23,14 @@ pub(super) struct ResendScope {
     event_count: usize,
     /// All the events, or none if there are more than [`MAX_IDS`].
     pub(super) listed: Vec<ListedEvent>,
-    /// The period in which each group's events were created, by group number.
+    /// The period in which the events were created, by the number of their event group.
     periods: BTreeMap<u32, CreationPeriod>,
 }
 
 /// An event that is selected by its ID.
 #[derive(Clone, Debug)]
 pub(super) struct ListedEvent {
-    /// The hash by which `verify` knows the event, since it does not keep IDs in memory.
+    /// The event's identity, which `verify` keeps in memory instead of the ID.
     pub(super) identity: u64,
     group: u32,
     /// The event's ID. It is `None` until the final scan of the tables has found the row with this identity.
@@ -101,8 +101,9 @@ impl ResendScope {
         }
     }
 
-    /// Returns commands that list the IDs, one per table because tables can share IDs, or `None` unless every ID is known.
-    /// `table_of` gives a group's `--table` argument, if it needs one.
+    /// Returns commands that list the IDs, one per table because tables can share IDs, or `None`
+    /// unless every ID is known. `table_of` gives an event group's `--table` argument, if it needs
+    /// one.
     fn commands_by_id<'a>(&self, table_of: impl Fn(u32) -> Option<&'a str>) -> Option<Vec<String>> {
         if self.listed.len() < self.event_count {
             return None;

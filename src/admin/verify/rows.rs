@@ -1,7 +1,7 @@
 //! Reads the outbox rows for `pgoutbox verify`, each with its status according to the relay's stored state.
 //!
-//! It selects only the columns that give an event's time, or determine its topic, key, partition and ID. The server computes four
-//! more values for each row: its status, its insert order, whether its payload is NULL, and whether it predates the relay's setup.
+//! It selects only the columns that give an event's time, or determine its topic, key, partition
+//! and ID. The server computes the other values, such as the status.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -127,8 +127,9 @@ impl RelayStateSnapshot {
     fn event_and_status_sql(&self, table: &Table) -> (String, String) {
         // This gives the condition for one shard's rows, and the `WHEN` clause that yields their status.
         let sql_for_shard = |RelayView { stored, state, .. }: &RelayView| {
-            // `published_from` is the snapshot that was taken at the relay's setup, so the rows that are visible in it predate the relay.
-            // The snapshot means nothing if the state is not trusted, which is the case if it was restored from a dump.
+            // `published_from` is the snapshot that was taken at the relay's setup, so the rows
+            // that are visible in it predate the relay. The snapshot means nothing if the state is
+            // untrusted.
             let predates_relay = match &stored.row.published_from {
                 Some(snapshot) if stored.is_trusted => {
                     // Express the setup as a `Progress`, to reuse its SQL. That covers a row if the row's `xmin` precedes `horizon`,
@@ -166,7 +167,7 @@ impl RelayStateSnapshot {
         (Condition::any(events).to_string(), format!("CASE {} END", cases.join(" ")))
     }
 
-    /// Returns the names of the tables whose events wait for a missing column.
+    /// Returns the names of the tables that are under a column hold.
     pub(super) fn held_table_names(&self) -> Vec<String> {
         let Some(view) = self.views.first() else { return Vec::new() };
         let held = view.catalog.tables.values().filter(|table| table.shape.bindings.hold.is_some());
@@ -194,7 +195,7 @@ impl ComparedTable {
                 Some((id, _)) => table.has_index(session, &id).await?,
                 None => false,
             };
-            // This expression yields each row's `evidence` of whether it predates the relay's setup.
+            // This expression yields each row's `evidence`.
             let before_setup_sql =
                 setup::before_setup_sql(session, view, &table, receipts.as_deref()).await?;
             let all_sources = receipts.as_deref().unwrap_or_default();
@@ -334,7 +335,7 @@ impl ComparedTable {
                 .get(&(shape.schema.clone(), shape.table.clone(), id))
                 .copied()
         };
-        // The query yields 'w' (waiting), 'e' (earlier than the relay) or NULL.
+        // `event_and_status_sql` explains these values.
         let status = match (parked_status, row.get(STATUS_INDEX)) {
             (Some(status), _) => status,
             (_, Some("w")) => RowStatus::Unprocessed,

@@ -1,4 +1,5 @@
-//! Decides whether `verify --topic` needs a table whose rows cannot be read, because its events wait for a missing column.
+//! Decides whether `verify --topic` needs a table whose rows cannot be read, because of a column
+//! hold.
 
 use std::sync::Arc;
 
@@ -8,7 +9,8 @@ use crate::config::{
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 
-/// Returns the tables to compare. A table that lacks a column is an error, unless no route can send its events to `topic`.
+/// Returns the tables to compare. A table under a column hold is an error, unless no route can send
+/// its events to `topic`.
 pub(super) fn tables_for_topic(
     catalog: &Catalog,
     config: &Config<PostgresConfig>,
@@ -21,6 +23,7 @@ pub(super) fn tables_for_topic(
     catalog.readable_tables_for_selection(&config.source, is_selected, advice)
 }
 
+/// Whether a route may send an event of `table`, given as `schema.table`, to `wanted_topic`.
 fn may_send_to(routes: &[RouteConfig], table: &str, wanted_topic: &str) -> bool {
     for route in routes.iter().filter(|route| route.matches_table(table)) {
         if let TargetConfig::Topic { topic, .. } = &route.target
@@ -28,7 +31,8 @@ fn may_send_to(routes: &[RouteConfig], table: &str, wanted_topic: &str) -> bool 
         {
             return true;
         }
-        // An event takes the first route that matches, so none gets past a route that only tests the table.
+        // An event takes the first route that matches. If this route tests only the table's name,
+        // it takes all of the table's events.
         let may_pass_events = route.matches.iter().any(|condition| !condition.tests_table_name());
         if !may_pass_events {
             break;
@@ -37,7 +41,8 @@ fn may_send_to(routes: &[RouteConfig], table: &str, wanted_topic: &str) -> bool 
     false
 }
 
-/// Compares `topic` with the template up to its first placeholder that may depend on the row. In doubt, it returns `true`.
+/// Whether `template` may yield `topic` for a row of `table`. Only the text before the first
+/// placeholder that depends on the row is compared, so in doubt the result is `true`.
 fn may_render_as(template: &TemplateText, table: &str, topic: &str) -> bool {
     if template.rename.is_some() {
         return true;

@@ -8,8 +8,9 @@
 //! This module uses the row's creation time and the table's receipt horizon instead. They are weaker evidence than a
 //! snapshot, so the result applies only to a row that has neither a Kafka record nor a receipt.
 //!
-//! A *receipt horizon* is the transaction ID and the time from which rows need a receipt. Each table has one, and the relay has its
-//! own in `state.registry.receipts`, which says since when it has stored receipts without interruption.
+//! A receipt horizon consists of a transaction ID and a time. Each table has one, and the relay has
+//! its own in `state.registry.receipts`, which says since when it has stored receipts without
+//! interruption.
 
 use super::compared::Evidence;
 use crate::outbox::time_micros;
@@ -28,8 +29,8 @@ const MAYBE_BEFORE: &str = "maybe";
 
 /// Returns an SQL expression that says whether a row of `table` predates the setup. [`parse_evidence`] reads its value.
 ///
-/// `view` is the relay's stored state, both as its row of `pgoutbox.relay` (`stored`) and in parsed form (`state`).
-/// `receipt_sources` are the tables for which the relay has receipts, or `None` if the receipts cannot be read.
+/// `receipt_sources` are the tables for which the relay has receipts, or `None` if the receipts
+/// cannot be read.
 pub(super) async fn before_setup_sql(
     session: &SqlSession,
     view: &RelayView,
@@ -48,7 +49,7 @@ pub(super) async fn before_setup_sql(
     // This SQL condition holds for a row that is no newer than the last rewrite of the table or its partitions. Such a row's `xmin`
     // may be that of the rewrite, and so does not tell when the row was inserted.
     let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.member_oids));
-    // Collect SQL conditions, any one of which makes a row certainly or possibly older than the setup.
+    // Any one of these SQL conditions makes a row certainly, or possibly, older than the setup.
     let mut before = Vec::new();
     let mut maybe_before = Vec::new();
     if let Some(ReceiptHorizon { xid, .. }) = horizon_when_added {
@@ -91,9 +92,10 @@ pub(super) fn parse_evidence(value: Option<&str>) -> Evidence {
     }
 }
 
-/// Returns when the relay was set up. Returns `None` if it skipped no rows then, or its state was restored from a dump.
+/// Returns when the relay was set up. Returns `None` if it skipped no rows then, or its state is
+/// untrusted.
 fn relay_setup_time(RelayView { stored, state, .. }: &RelayView) -> Option<Timestamp> {
-    // `published_from` is the snapshot whose rows were skipped at the setup. A state from a dump is not trusted.
+    // `published_from` is the snapshot whose rows were skipped at the setup.
     if stored.row.published_from.is_none() || !stored.is_trusted {
         return None;
     }
@@ -126,9 +128,10 @@ async fn horizon_of_added_table(
         return Ok(None);
     }
 
-    // A table also gets a later horizon when a lost slot is recovered or its row filter changes. Unlike a newly added table, it then
-    // has receipts from before that horizon, so search for any such receipt, whenever its event was created. `written` is the start
-    // and the end of the period in which the receipt was stored, and `None` sets no limit.
+    // A table also gets a later horizon when a lost slot is recovered or its row filter changes.
+    // Unlike a newly added table, it then has receipts from before that horizon, so search for any
+    // such receipt, whenever its event was created. `written` is the period in which the receipt
+    // was stored, and `None` sets no limit.
     let written_before_horizon =
         ReceiptFilter { written: (None, Some(table_horizon.time)), created: None };
     for source in ReceiptSource::of_table(sources, table, state) {

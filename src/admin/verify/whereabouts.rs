@@ -1,7 +1,6 @@
 //! Determines from a receipt where an event went, and in which Kafka cluster `pgoutbox verify` must look for its record.
 //!
-//! An event's *current topic* is the one that the current routes choose for it. The configuration may have been different
-//! when the receipt was written. A receipt's *disposition* holds its outcome, sink, destination and cluster.
+//! The routes and sinks may have been different when the receipt was written.
 
 use std::collections::HashMap;
 
@@ -65,7 +64,7 @@ impl Whereabouts {
 }
 
 impl ConnectedClusters {
-    /// Collects the clusters' identities from `logs`, which holds the topic reader of each Kafka sink by sink index.
+    /// Collects the clusters' identities from `logs`, the topic readers by sink index.
     pub(super) fn new(config: &Config<PostgresConfig>, logs: &HashMap<usize, TopicLogs>) -> Self {
         let mut clusters = Vec::new();
         for (sink, (name, _)) in config.sinks.iter().enumerate() {

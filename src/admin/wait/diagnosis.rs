@@ -33,14 +33,12 @@ pub async fn diagnose(config: &Config) -> Vec<Failure> {
 async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failure> {
     let source = &config.source;
     let settings = Settings::from_config(config).ok()?;
-    // Run the checks as a starting relay would.
     let (report, session) = preflight(config, &settings, PreflightPurpose::Start).await.ok()?;
     if let Some(failure) = report.first_error() {
         return Some(failure);
     }
 
     let shard = source.sharding.own_shard;
-    // `members` are the shards of the relay's set.
     if !report.members.get(shard)?.is_running {
         // A relay that is not sharded has no label, and needs no `--shard`.
         let shard_option =
@@ -50,11 +48,8 @@ async fn find_database_problem(config: &Config<PostgresConfig>) -> Option<Failur
         return Some(Failure::fixable("no relay is active").fix(fix));
     }
 
-    // `view` has the relay's stored state and the descriptions of its tables, as the checks have read them. It is `None` if the relay
-    // has no state.
     let RelayView { state, catalog, .. } = report.view?;
     let gaps = state.gaps(&session?, source, &catalog, &settings.user).await;
-    // Report the first gap that names both a table and a fix for the operator.
     gaps.into_iter().find_map(|gap| {
         let message = format!("table `{}` has a gap: {}", gap.table?, gap.reason);
         Some(Failure::fixable(message).fix(gap.fix?))

@@ -10,10 +10,12 @@ use crate::primitives::unit::counted;
 use crate::relay::pause::Pauses;
 use crate::routing::Router;
 
+/// Judges the parked events in each check of one `pgoutbox wait`.
 pub(super) struct ParkedCheck {
     router: Router,
-    /// Whether any check has found `missing_column` events that the configuration resolves. It stays set after they are delivered,
-    /// because the untried events that were parked behind them may still be draining, and must not fail the wait.
+    /// Whether any check has found events of a column hold that the configuration now resolves. It
+    /// stays set after they are delivered, because the untried events that were parked behind them
+    /// may still be draining, and must not fail the wait.
     has_seen_resolved_hold: bool,
 }
 
@@ -22,7 +24,9 @@ impl ParkedCheck {
         Self { router: Router::new(config), has_seen_resolved_hold: false }
     }
 
-    /// Returns the reason to keep waiting for one relay's parked events, if it has any. Fails if waiting would not help.
+    /// Returns the reason to keep waiting for one relay's parked events, if it has any. Fails if
+    /// waiting would not help. Each of `groups` summarizes the events that are undelivered for one
+    /// kind of reason.
     pub(super) fn obstacle(
         &mut self,
         source: &PostgresConfig,
@@ -41,11 +45,13 @@ impl ParkedCheck {
         let has_pause = !pauses.pauses.is_empty();
 
         for group in groups {
-            // The events that a pause has parked are still being delivered for a while after it has ended.
+            // After a pause has ended, the relay needs time to deliver the events that it parked
+            // meanwhile.
             if (group.may_be_paused && was_ever_paused) || (group.is_transient && has_pause) {
                 continue;
             }
-            // A held event keeps its stored failure until it is retried, even if the configuration has been corrected.
+            // An event under a column hold keeps its stored failure until it is retried, even if
+            // the configuration has been corrected. So check whether its shape would still be held.
             if let Some(shape) = group.held_shape(source, catalog)
                 && shape.bindings.hold.is_none()
                 && !shape.bindings.replaced_keys.iter().any(ReplacedKey::can_hold)

@@ -1,4 +1,5 @@
-//! Keeps `pgoutbox wait` from overlooking the rows of a polled table that a migration has renamed aside.
+//! Keeps `pgoutbox wait` from overlooking the rows of a polled table that a migration has renamed,
+//! so that it no longer has a configured name.
 
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Limits, SqlSession};
@@ -30,7 +31,8 @@ pub(super) async fn check(
 
         let subject = format!("table `{}`, which was renamed to `{}`,", entry.name, table.name);
         if !table.may_select() {
-            // An archived table often loses its grants, which matters only while the relay still has to drain it.
+            // An archived table often loses its grants. That matters only while the relay still has
+            // to drain it, which means to read its remaining rows.
             if matches!(state.plan_for(source, catalog, table), TablePlan::Drain { .. }) {
                 return Ok(Some(format!(
                     "{subject} cannot be read, and may have undelivered rows"
@@ -41,7 +43,9 @@ pub(super) async fn check(
         let sql = table.any_row_sql(state.pending_sql(table).as_str());
         if session.has_rows(ERROR_CONTEXT, Limits::SCAN, &sql).await? {
             if entry.is_superseded {
-                // A slot may have delivered these rows before a switch to polling, but the table's progress does not record that.
+                // Another table has taken this one's name, and the relay no longer reads this one.
+                // A slot may have delivered these rows before a switch to polling, but the table's
+                // progress does not record that.
                 let message = format!("{subject} has rows that are not known to be delivered");
                 return Err(Failure::fixable(message).fix(State::superseded_table_fix(table)));
             }

@@ -10,7 +10,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;
 
-/// `needs_own_slot` says that this relay reads the WAL, or has yet to drain its slot before it polls.
+/// Returns a warning for each abandoned slot. `needs_own_slot` says that this relay reads the WAL,
+/// or has yet to drain its slot before it polls.
 pub(super) async fn check(
     context: &Context<'_>,
     needs_own_slot: bool,
@@ -27,8 +28,8 @@ pub(super) async fn check(
     let needed_slot = if needs_own_slot { config.source.slot.as_ref() } else { None };
     let mut abandoned_slots = InactiveSlot::all_except(session, needed_slot).await?;
 
-    // Leave out the slots of the other shards in this relay's set, because `pgoutbox check` reports inactive shards separately.
-    // `Members` lists the shards that are stored under the set's name.
+    // Leave out the slots of the other shards in this relay's set, because `pgoutbox check` reports
+    // inactive shards separately.
     let set_name = config.source.sharding.set_name.as_deref().unwrap_or_default();
     let Members(shards) = Members::read(session, set_name).await?;
     abandoned_slots.retain(|abandoned| {
@@ -51,8 +52,8 @@ impl InactiveSlot {
             "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
             show_bytes(*retained_bytes as f64)
         );
-        // `pgoutbox drop` also deletes the slot's rows in `pgoutbox.relay`, and `may_drop` says whether the connected role may do
-        // that. If not, the suggested command gets a placeholder for an administrator's connection URL.
+        // `may_drop` says whether the connected role may delete the relay's stored state. If not,
+        // the suggested command needs an administrator's URL.
         let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
         let drop = DROP.with_args(["--slot", slot].iter().chain(admin));
         Finding::warning(format!("slot `{slot}`"), message)

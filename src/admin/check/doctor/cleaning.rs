@@ -69,7 +69,7 @@ async fn check_retention(
 ) -> Result<Option<Finding>, Failure> {
     let Context { settings, session, .. } = context;
     let subject = format!("table `{}`", table.name);
-    // Look up the table as the cleaner would, which gives its retention period (`keep`) and the method of removing its rows.
+    // Look up the table as the cleaner would.
     let described = CleanedTable::of(session, Arc::clone(table), retention).await;
     let table_to_clean = match described {
         Ok(Some(table_to_clean)) => table_to_clean,
@@ -77,7 +77,6 @@ async fn check_retention(
         Ok(None) => return Ok(None),
         Err(failure) => return Ok(Some(Finding::from_failure(subject, &failure))),
     };
-    // The relay's role needs the privileges to remove the rows.
     if let Err(failure) = table_to_clean.require_privileges(settings) {
         return Ok(Some(Finding::from_failure(subject, &failure)));
     }
@@ -112,15 +111,15 @@ async fn check_future_partitions(
     table: &TableName,
 ) -> Result<Option<Finding>, Failure> {
     let Some(missing) = MissingPartitions::find(context.session, table).await? else {
-        // The table does not have the daily partitions that `init` creates, so the relay does not maintain its partitions. Read its
-        // partitioning from the catalog, and warn if it has only a default partition.
+        // The relay maintains only the daily partitions that `init` creates. Warn if this table has
+        // only a default partition.
         let partitioning = live::partitioning(context.session, table).await?;
         return Ok(partitioning.warning(table));
     };
     let subject = format!("partitions of `{table}`");
     let is_tomorrow_missing = missing.tomorrow;
     if !is_tomorrow_missing {
-        // Partitions are created for today, and for a fixed number of days ahead. `missing.days` counts the days that lack one.
+        // `missing.days` counts the days that lack a partition.
         let expected_days = i64::from(PARTITION_DAYS_AHEAD) + 1;
         let existing_days = expected_days - missing.days;
         let message = format!("exist for {}", counted(existing_days.unsigned_abs(), "day"));

@@ -1,5 +1,5 @@
-//! Explains, for `pgoutbox check`, why tomorrow's partition is missing: PostgreSQL cannot create it while the default
-//! partition has rows of that day. This concerns an outbox table that has one partition per day, which pgoutbox creates in advance.
+//! Explains, for `pgoutbox check`, why tomorrow's partition is missing: PostgreSQL cannot create it
+//! while the default partition has rows of that day.
 
 use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::preflight::Context;
@@ -41,7 +41,6 @@ pub(super) async fn blocked_by_default_partition(
     let from_where = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
     let count =
         session.query_one(&error_context, &format!("SELECT count(*) {from_where}"), &[]).await;
-    // The cause completes the sentence in `message` below.
     let cause = match count.map(|row| row.get::<_, i64>(0).unsigned_abs()) {
         Ok(0) => return Ok(None),
         Ok(count) => {

@@ -54,12 +54,11 @@ pub(super) async fn check(
     let row = session.query_one("listing standbys", STANDBYS, &[]).await?;
     let standby_slots: Vec<String> = row.get(1);
     let standby_has_logical_slot: bool = row.get(2);
-    // Detect the cluster manager or hosting service that runs the server, if any.
     let managed = ManagedServer::detect(session).await?;
     let manager = managed.as_ref().map(|managed| managed.platform);
 
-    // Query the other hosts of the connection URL for their copies of the slot. The same call can drop a *stale* copy, which is the slot
-    // that a former primary has kept. That is turned off here, because `check` must change nothing.
+    // Query the other hosts of the connection URL for their copies of the slot. `check` must change
+    // nothing, so it does not drop a *stale* copy, which a former primary has kept.
     let drop_stale_copies = false;
     let copies = standbys::check_slot_copies(session, settings, name, drop_stale_copies).await?;
     // `Primary` means that the host is a second primary. That is then the only problem to report.
@@ -82,7 +81,6 @@ pub(super) async fn check(
     let supports_failover_slots = synchronized_standby_slots.is_some();
     let has_standby = !standby_slots.is_empty();
 
-    // Look for a setting that keeps the slot from being copied.
     let setup_problem = match &managed {
         Some(managed) if managed.platform == HostingPlatform::Patroni && !is_copied => {
             if has_standby {
@@ -126,7 +124,7 @@ fn split_brain(server: &StandbySlot) -> Option<Finding> {
 fn copy_finding(name: &str, standby: &StandbySlot) -> Finding {
     let subject = format!("slot `{name}`");
     let server = &standby.server;
-    // `failover_problem` gives a cause and a fix if promoting this standby is known to lose the slot.
+    // Promoting this standby may be known to lose the slot.
     match (standby.failover_problem(name), standby.copy) {
         (Some(Advice { cause, fix }), _) => {
             Finding::warning(subject, format!("is not synchronized: {cause}")).fix(fix)
@@ -249,7 +247,6 @@ fn ahead_of_standbys_warning(mut standby_slots: Vec<String>) -> Finding {
     let message = "is empty: the relay may deliver events that have not reached a standby and \
                    would be missing from the database after a failover";
     let finding = Finding::warning("`synchronized_standby_slots`", message);
-    // The remedy is a fix that changes a server setting. The note explains the advised value.
     let note = "the standbys' physical slots; delivery pauses while any of them is down, also after a failover";
     finding.remedy(Remedy::set("synchronized_standby_slots", names, note))
 }

@@ -31,8 +31,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         if began.elapsed() >= SCAN_TIME_BUDGET {
             break;
         }
-        // An `OtherStatus` is the search for a table's rows that are neither `unsent` nor `sent`. There is none unless those values
-        // are configured for the table's status column.
+        // There is nothing to search for unless `unsent` and `sent` are configured for the table's
+        // status column.
         let Some(other_status) = OtherStatus::of(table) else { continue };
         if !table.may_select() {
             continue;
@@ -43,7 +43,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         let reset_rows =
             relays.iter().filter_map(|relay| relay.current_state()?.reset_rows_sql(table));
         let other_status = other_status.with_reset_rows(reset_rows);
-        // `describe` scans the table, and returns a phrase about the rows that it has found, or `None` if there are none.
+        // `describe` scans the table, and returns `None` if it has no such rows.
         if let Some(rows) = other_status.describe(session).await? {
             let message = format!("has {rows}; they may be undelivered, so retention keeps them");
             let subject = format!("table `{}`", table.name);

@@ -16,7 +16,6 @@ const SLOT_LIMIT: &str = "SELECT pg_size_bytes(current_setting('max_slot_wal_kee
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session, .. } = context;
-    // The view combines the relay's stored state, slot and tables. There is none before `init`.
     let Some(view) = context.view().await? else { return Ok(Vec::new()) };
     let limit: i64 = session.query_one("reading the slot limit", SLOT_LIMIT, &[]).await?.get(0);
 
@@ -41,8 +40,7 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
     };
     let mut findings = Vec::from_iter(budget_warning);
 
-    // With `on_slot_lost: recover`, every table must allow a complete and ordered backfill. `table_obstacle` returns the reason
-    // why a table does not, such as a missing privilege or identity column.
+    // With `on_slot_lost: recover`, every table must allow a complete and ordered backfill.
     if config.source.recovers_lost_slot && view.has_usable_slot() {
         let backfill_obstacle =
             view.catalog.tables.values().find_map(|table| table_obstacle(table, &settings.user));

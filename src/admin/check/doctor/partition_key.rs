@@ -42,7 +42,6 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 
     let catalog = context.catalog().await?;
     for table in catalog.tables.values() {
-        // The setting `mark` configures the table's status column.
         let Some(mark) = &table.config.mark else { continue };
         let name = &table.name;
         let column = &mark.column;

@@ -27,7 +27,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
 
     // A failure to read the relay's stored state is ignored here, because another check reports it.
     let stored = StoredState::read(session, slot).await.unwrap_or_default();
-    // `current_state` is `None` if the state is out of date, because an older release that does not maintain it has run since.
+    // `current_state` is `None` if an older release, which does not maintain that state, has run
+    // since.
     let state = stored.as_ref().and_then(StoredState::current_state);
     // `registry.receipts` is set once the relay has begun to store receipts.
     let expects_receipts = state.is_some_and(|state| state.registry.receipts.is_some());
@@ -55,12 +56,11 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(vec![Finding::ok(SUBJECT, format!("are not stored: {why}"))]);
     }
 
-    // Report the stored results of the audit, which all shards of a set share.
     let (Some(stored), Some(state)) = (&stored, state) else {
         return Ok(Vec::new());
     };
     let status = AuditStore { session, relay: stored.set_name() }.status(state).await?;
-    // Unaccounted rows are processed rows without a receipt. If there are any, report only that problem and its fix.
+    // If there are unaccounted rows, report only that problem and its fix.
     if let Some(advice) = status.unaccounted_rows_advice() {
         return Ok(vec![Finding::from_advice(SUBJECT, advice)]);
     }
@@ -76,7 +76,6 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         return Ok(vec![Finding::ok(SUBJECT, why)]);
     };
 
-    // Explain each table that the audit omits, or whose newest rows it exempts for now.
     let catalog = context.catalog().await?;
     let tables = catalog.tables.values();
     let mut omitted: Vec<_> = tables

@@ -29,7 +29,7 @@ WHERE role.rolname = current_user AND database.datname = current_database()";
 /// spare one while a connection is renewed.
 const REQUIRED_CONNECTIONS: i32 = 6;
 
-/// How long before a password expires the warning starts: 30 days.
+/// How long before a password expires the warning starts.
 const EXPIRY_WARNING_SECONDS: f64 = 30.0 * 86_400.0;
 
 pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
@@ -80,7 +80,7 @@ fn role_warnings(
         findings.push(Finding::warning(&subject, message).fix(fix));
     }
 
-    // For each limit, this has the subject of the finding and the target of the `ALTER` statement.
+    // Each pair has the subject of the finding, and the object that `ALTER` must name.
     let owners = [
         (subject.clone(), format!("ROLE {role}")),
         (format!("database `{dbname}`"), format!("DATABASE {database}")),
@@ -118,14 +118,14 @@ fn role_warnings(
     findings
 }
 
-/// Warns if `wal_sender_timeout` is disabled (zero), below 5 seconds or above 10 minutes.
+/// Warns if `wal_sender_timeout` is disabled (zero), very short or very long.
 fn wal_sender_timeout_warning(timeout: Duration) -> Option<Finding> {
     let consequence = match timeout.as_millis() {
         0 => {
             "the server does not detect a crashed or unreachable relay, so the slot stays active \
              until TCP times out"
         }
-        // The relay adapts to a short timeout by sending four status updates within it, so the only risk is a stall.
+        // The relay adapts its status updates to a short timeout, so the only risk is a stall.
         1..5_000 => {
             "a host or network stall of that length ends the session, and all in-flight events \
              are redelivered"

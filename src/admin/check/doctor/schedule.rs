@@ -1,6 +1,4 @@
 //! Checks, for `pgoutbox check`, that scheduled events reach their outbox.
-//!
-//! A *schedule table* holds events with a delivery time. The relay moves each row to the outbox table once it is due.
 
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables};
@@ -19,7 +17,6 @@ pub(super) async fn check(
     let mut findings = Vec::new();
     for table in &mut configured {
         let status = table.status(session, &config.source).await?;
-        // The error is the cause of a failure, together with its fix if one is known.
         let error = status.error();
         // Even without an error, there are two things to warn about: rows are overdue, or the table is the target of a logical
         // replication subscription, in which case the relay moves none of its rows.
@@ -43,7 +40,6 @@ pub(super) async fn check(
         }
     }
 
-    // The database can have further schedule tables. Overdue rows in such a table suggest that no relay serves it.
     for name in existing_tables(session).await? {
         if configured.iter().any(|table| table.name == name) {
             continue;

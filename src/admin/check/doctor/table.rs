@@ -56,8 +56,8 @@ pub(super) async fn check(context: &Context<'_>) -> Result<Vec<Finding>, Failure
         let needs_serial: bool = row.get(2);
         let writers: Vec<String> = row.get(3);
 
-        // A backfill sorts rows by the table's *order column*, such as an identity column. Warn if that column's sequence can
-        // hand out values in a different order than the rows are inserted.
+        // A backfill sorts rows by the order column. Warn if that column's sequence can hand out
+        // values in a different order than the rows are inserted.
         let affected_events = "backfilled events";
         findings.extend(polling::check_sequence_order(table, affected_events));
         let mut warn = |message: String, fix: String| {
@@ -97,7 +97,7 @@ async fn check_immediate_deletion(context: &Context<'_>) -> Result<Option<Findin
     if !config.source.messages.is_empty() {
         return Ok(None);
     }
-    // The time of the last processed event is known only if the relay has stored its state in the current format.
+    // Only the current state format records the time of the last processed event.
     let stored = StoredState::read(session, slot).await?;
     if stored.is_none_or(|stored| stored.current_state().is_none()) {
         return Ok(None);

@@ -1,5 +1,6 @@
-//! Checks, for `pgoutbox check`, how much WAL the server retains for a stopped relay. `max_slot_wal_keep_size` should hold
-//! at least an hour of WAL, and be smaller than the volume.
+//! Checks, for `pgoutbox check`, how much WAL the server retains for a stopped relay.
+//! `max_slot_wal_keep_size` should hold the WAL of [`OUTAGE_SECONDS`], and be smaller than the
+//! volume.
 //!
 //! A missing limit and a lost slot are not reported here, because the preflight checks already report them.
 
@@ -145,11 +146,9 @@ fn check_wal_status(name: &str, slot: &SlotInfo) -> Option<Finding> {
     }
     let status = slot.wal_status.as_deref()?;
     let invalidation_reason = None;
-    // A `Danger` describes a threat to the slot, and its remedy. A healthy status has none.
     let mut danger = Danger::from_wal_status(name, status, invalidation_reason)?;
 
-    // `Remedy::Reload` advises changing a server setting, and prints `intro` before the command. If no process reads the slot,
-    // the first advice is to start the relay.
+    // If no process reads the slot, the first advice is to start the relay.
     if slot.holder.is_none()
         && let Remedy::Reload { intro, .. } = &mut danger.remedy
     {

@@ -1,4 +1,4 @@
-//! Finds the *faults* of one Kafka topic, for `pgoutbox check`: settings or states that make it reject or lose events.
+//! Finds the faults of one Kafka topic, for `pgoutbox check`.
 //!
 //! A record's timestamp is its event's commit time, unless the topic uses `LogAppendTime`. Kafka rejects and deletes records
 //! by that timestamp, which matters because events are already old when they arrive after an outage.
@@ -8,7 +8,7 @@ use crate::report::finding::Level;
 use crate::sink::kafka::cluster::{FoundTopic, number};
 use crate::sink::kafka::size_settings::{SizeSettings, raise_limits_argument};
 
-/// How old an event may be when it arrives: 24 hours, which covers an outage that lasts overnight.
+/// How old an event may be when it arrives. This covers an outage that lasts overnight.
 const MAX_EVENT_AGE_MS: i64 = 24 * 3_600_000;
 
 /// How far the source's clock may be ahead of the broker's.
@@ -111,7 +111,6 @@ fn check_replication(
         "increase the replication factor to 3 with `kafka-reassign-partitions.sh`, then set \
          `min.insync.replicas=2`",
     );
-    // `recommended_min` is the value of `min.insync.replicas` that the fix suggests.
     let (message, recommended_min) = match (replicas, min_in_sync) {
         _ if broker_count < 2 || replicas == 0 => return None,
         (1, _) => {
@@ -141,7 +140,6 @@ fn check_replication(
 /// Reports a partition that has too few in-sync replicas right now. This resolves itself when the broker returns.
 fn check_in_sync_replicas(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
     let replicas = topic.replication_factor;
-    // This is the partition with the fewest in-sync replicas.
     let (partition, in_sync) = topic.in_sync;
     (in_sync < min_in_sync.min(replicas)).then(|| TopicFault {
         severity: Level::Error,
@@ -164,8 +162,8 @@ fn check_unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
     })
 }
 
-/// The defaults of Kafka's `max.message.bytes` and the relay's `max_event_size`, in bytes. Every untuned setup has this mismatch,
-/// so it is reported only as a note (`Level::Ok`).
+/// The defaults of Kafka's `max.message.bytes` and the relay's `max_event_size`, in bytes. Every
+/// untuned setup has this mismatch, so it is reported only as a note.
 const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
 
 /// Checks that the lower of the topic's `max.message.bytes` and `segment.bytes` admits an event of `max_event_size` bytes.
@@ -180,7 +178,6 @@ fn check_size_limits(topic: &FoundTopic, max_event_size: usize) -> Option<TopicF
         );
         let severity =
             if (limit, max_event_size) == DEFAULT_SIZES { Level::Ok } else { Level::Warning };
-        // The fix has a `NAME=VALUE` for each limit that is too low, separated by commas.
         let raised_limits =
             raise_limits_argument(&settings.exceeded_by(max_event_size), max_event_size);
         TopicFault { severity, ..setting_warning(message, raised_limits) }

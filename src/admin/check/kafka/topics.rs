@@ -1,8 +1,8 @@
 //! Turns the description of a Kafka cluster's topics into the findings of `pgoutbox check`.
 //!
-//! A *fault* is a setting or state that makes a topic reject or lose events. Each gets one finding, however many topics have
-//! it. The subject of every finding is the sink, and the fixes are shell commands with the cluster's address and user.
-//! The cluster's `error_context` holds that address and user, and builds the commands.
+//! Each fault gets one finding, however many topics have it. The subject of every finding is the
+//! sink, and the fixes are shell commands that the cluster's `error_context` builds with its
+//! address and user.
 
 use super::faults::{self, Fix, TopicFault};
 use crate::config::CreateTopics;
@@ -14,7 +14,6 @@ const MAX_LISTED_TOPICS: usize = 10;
 
 /// Returns the findings for unauthorized topics, missing topics and faults, followed by a summary of what was checked.
 pub(super) fn check(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
-    // Each distinct fault is listed once, with all the topics that have it.
     let mut faults: Vec<(TopicFault, Vec<&FoundTopic>)> = Vec::new();
     for topic in &cluster.topics {
         for fault in faults::find(topic, cluster.broker_count, max_event_size) {

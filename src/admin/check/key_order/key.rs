@@ -1,8 +1,5 @@
-//! Describes a table's ordering key from the configuration alone.
-//!
-//! `pgoutbox check` looks for routes that may send the events of one key to different destinations or partitions, where they lose their
-//! order. It uses this module to decide whether a name in a route's template or condition has the same value in all events of a key, and
-//! to write its fixes. Such a name is a role, a column, or metadata such as `@table`.
+//! Describes a table's ordering key from the configuration alone, and decides which names the key
+//! determines.
 
 use std::fmt;
 
@@ -18,6 +15,7 @@ pub(super) enum ResolvedName {
     Varying(String),
 }
 
+/// The ordering key of one configured table.
 #[derive(Debug)]
 pub(super) struct OrderingKey<'a> {
     table: &'a TableConfig,
@@ -49,8 +47,7 @@ impl<'a> OrderingKey<'a> {
         self.is_column(name).then(|| format!("order_by: [{}]", names.join(", ")))
     }
 
-    /// Resolves `name`, so that a role and the column that has this role compare equal. The name of a role takes precedence
-    /// over a column of the same name.
+    /// Resolves `name`. The name of a role takes precedence over a column of the same name.
     pub(super) fn resolve(&self, name: &str) -> ResolvedName {
         if name == "@table" {
             return ResolvedName::Fixed(self.table_name());
@@ -73,7 +70,7 @@ impl<'a> OrderingKey<'a> {
         }
     }
 
-    /// Whether all events of one key have the same value for `resolved`, because it is fixed or is part of the key.
+    /// Whether the key determines `resolved`, because that is fixed or is part of the key.
     pub(super) fn determines(&self, resolved: &ResolvedName) -> bool {
         matches!(resolved, ResolvedName::Fixed(_)) || self.parts.contains(resolved)
     }

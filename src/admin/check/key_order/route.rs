@@ -1,15 +1,11 @@
 //! Analyzes one route for the rows of one table: which ordering keys it matches, and where it sends their events.
-//!
-//! The parent module compares the results to find routes that split the events of a key, and so lose their order. Names in
-//! conditions and templates are *resolved* first, so that a role and the column that has this role compare equal.
-//! A resolved name is `Fixed(text)` if every row has that value, and otherwise `Varying(name)`. The table's `OrderingKey`
-//! *determines* a name if all events of one key have the same value for it.
 
 use std::collections::BTreeMap;
 
 use super::key::{OrderingKey, ResolvedName};
 use crate::config::{Config, MatchConfig, RouteConfig, TargetConfig, TemplatePart, TemplateText};
 
+/// A route as it applies to the rows of one table.
 #[derive(Debug)]
 pub(super) struct TableRoute<'a> {
     /// The route's position in the configuration, starting at 1.
@@ -18,8 +14,7 @@ pub(super) struct TableRoute<'a> {
     /// The scope within which events stay in order: the index of the sink, and for Kafka and FIFO destinations the canonical template of the
     /// topic. Two routes have the same topic if these templates are equal.
     pub(super) destination: (usize, Option<String>),
-    /// The first column outside the ordering key on which the route has a condition, so that it matches only some events of
-    /// a key. It is `None` if the route matches whole keys.
+    /// The route's first splitting column, or `None` if it matches whole keys.
     pub(super) splitting_column: Option<&'a str>,
     /// The route's conditions on parts of the ordering key, by resolved name.
     key_conditions: BTreeMap<String, &'a MatchConfig>,
@@ -119,7 +114,7 @@ impl<'a> TableRoute<'a> {
         })
     }
 
-    /// Returns the first placeholder in `text` whose value may differ between the route's events of one ordering key.
+    /// Returns the first varying placeholder in `text`.
     pub(super) fn varying_placeholder<'t>(
         &self,
         key: &OrderingKey<'_>,

@@ -115,7 +115,6 @@ fn a_partition_that_varies_within_a_key_gets_a_warning() {
 fn a_suggested_ordering_key_has_only_columns_of_the_table() {
     let topic_route = "{sink: k, topic: '${topic}', key: null}";
     let key_route = "{sink: k, topic: t, key: '${topic}'}";
-    // This returns the end of the fix, which is the suggested list and a closing backtick.
     let suggestion = |columns, route| {
         let warning = warnings_with_columns(Some(columns), NO_TABLE_SETTINGS, route).pop()?;
         let (_, order_by) = warning.split_once("`order_by: ")?;

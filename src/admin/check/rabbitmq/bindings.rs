@@ -1,6 +1,6 @@
-//! Checks, for `pgoutbox check`, that each destination of a RabbitMQ sink is routed to a queue, and that the exchanges and
-//! queues involved cannot lose events. It does no I/O: the caller supplies a [`Topology`], which has the broker's exchanges, queues and
-//! bindings.
+//! Checks, for `pgoutbox check`, that each destination of a RabbitMQ sink is routed to a queue, and
+//! that the exchanges and queues involved cannot lose events. It does no I/O: the caller supplies a
+//! [`Topology`].
 
 use std::collections::BTreeSet;
 
@@ -235,7 +235,7 @@ mod tests {
         let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
         let destinations: Vec<(&str, &str)> = keys.iter().map(|key| ("a", key.as_str())).collect();
         let lines = lines(&topology, &destinations);
-        // All 100 routing keys are unbound. The first 20 are listed, and one more line counts the other 80.
+        // All 100 routing keys are unbound. One more line counts those that are not listed.
         assert_eq!(lines.len(), MAX_LISTED + 1);
         assert_eq!(lines[MAX_LISTED], "error and 80 more routing keys like these");
     }

@@ -53,8 +53,8 @@ pub(super) struct ResourceAlarm {
 ///
 /// # Errors
 ///
-/// The failure is *fixable*, meaning that an operator must act, if the API denies access, does not find the virtual host, or
-/// returns an unexpected body. It is transient if the API is unavailable.
+/// The failure is fixable if the API denies access, does not find the virtual host, or returns an
+/// unexpected body. It is transient if the API is unavailable.
 pub(super) async fn read_topology(
     api: &ManagementApi<'_>,
     vhost: &str,

@@ -164,7 +164,6 @@ impl Queue {
     fn delivery_limit(&self) -> Option<i64> {
         // Only RabbitMQ 4.0 and later have a default limit, so the last two arms use its presence to tell the versions apart.
         match (self.default_delivery_limit, self.configured_delivery_limits().min()) {
-            // Without a configured limit, the default applies.
             (default, None) => default,
             // Before RabbitMQ 4.0, a negative limit acts like 0.
             (None, Some(limit)) => Some(limit.max(0)),

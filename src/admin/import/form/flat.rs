@@ -1,7 +1,7 @@
 //! Finds a connector or a Kafka Connect worker in a flat list of names and values, for `pgoutbox import`.
 //!
-//! The list is a properties file or a set of environment variables. Each entry is a `Scalar`, whose `path` is the name.
-//! `FileContents` collects what is found, and limits how much of an imported file is processed.
+//! The list is a properties file or a set of environment variables. Each entry is a `Scalar`, whose
+//! `path` is the name.
 
 use std::sync::LazyLock;
 
@@ -28,7 +28,7 @@ const MIXED_CASE: [&str; 8] = [
 
 const PROD_PROFILE_PREFIX: &str = "%prod.";
 
-/// Reads a properties file, a `.env` file or the output of `env`. `text` begins on `line` of the imported file.
+/// Reads a properties file, a `.env` file or the output of `env`.
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     contents.count_towards_limits(text.lines().count())?;
     let variables = parse_variables(text, line);

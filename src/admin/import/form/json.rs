@@ -6,8 +6,7 @@ use serde::de::IgnoredAny;
 use super::{FileContents, line_after, tree};
 use crate::config::{ConfigError, Location};
 
-/// `FileContents` limits the work for one file by counting *items*, normally one for each parsed value. Each top-level value counts
-/// as this many more, because it starts a new YAML parser.
+/// How many additional items each top-level value counts as, because it starts a new YAML parser.
 const PARSER_START_COST_ITEMS: usize = 10;
 
 /// Whether a text that begins with `first_line` looks like JSON. `{{` begins a Helm template instead.
@@ -18,7 +17,7 @@ pub(super) fn is_json(first_line: &str) -> bool {
     (first_line.starts_with('{') && !first_line.starts_with("{{")) || is_list
 }
 
-/// Reads one JSON value, or several in a row as `jq` prints them. `text` begins on `line` of the imported file.
+/// Reads one JSON value, or several in a row as `jq` prints them.
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let text = to_standard_json(text);
     let mut values = serde_json::Deserializer::from_str(&text).into_iter::<IgnoredAny>();

@@ -31,11 +31,10 @@ pub(super) fn is_ksql(text: &str) -> bool {
     STATEMENT_START.is_match(text)
 }
 
-/// Adds the connector of each statement to `contents`. `text` begins on `line` of the imported file.
+/// Adds the connector of each statement to `contents`.
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let mut cursor = Cursor { rest: text, line };
     while let Some([name]) = cursor.take(&STATEMENT_START) {
-        // The statement's name becomes the option `name`. An *implied* setting is one that the import adds, and never reports as unused.
         let mut settings = vec![Setting::implied("name", name)];
         loop {
             // Skip to the next entry. The 0 is the number of capture groups.
@@ -50,7 +49,6 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
             };
             let scalar = Scalar { path: name.to_owned(), text: unquoted(value), location };
             settings.push(Setting::from_scalar(name, &scalar));
-            // Each option and each connector counts as one item towards the limits on an imported file's size.
             contents.count_towards_limits(1)?;
         }
         contents.add_connector(Options::of(settings)?);

@@ -1,8 +1,4 @@
 //! Finds the configurations of Debezium connectors in Markdown files and in the `.http` files of REST clients, for `pgoutbox import`.
-//!
-//! Each reader takes a `text` that begins on `line` of the imported file, and adds the connectors to `contents`.
-//! It only cuts out the embedded documents. `FileContents::read_embedded` parses each of them.
-//! `line_after(text, line)` returns the number of the line on which `text` ends, if it begins on `line`.
 
 use super::{FileContents, line_after};
 use crate::config::ConfigError;

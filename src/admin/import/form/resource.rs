@@ -1,8 +1,5 @@
 //! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent for Kubernetes and the
 //! Debezium Operator, for `pgoutbox import`.
-//!
-//! Each connector becomes a [`Candidate`] for the import. The import reports the file's settings that it has not used. An *implied*
-//! setting is added by this module instead of being read from the file, and so is never reported.
 
 use super::{Candidate, FileContents};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
@@ -34,7 +31,6 @@ pub(super) fn read_if_recognized(
     }
     // This label names the `KafkaConnect` resource, and thus the worker, that runs the connector.
     let cluster = tree.text_at("metadata.labels.strimzi.io/cluster").map(str::to_owned);
-    // `assumptions` lists the importer's guesses for its summary. The settings above follow from the resource, so there are none.
     contents.connectors.push(Candidate { options, cluster, assumptions: Vec::new() });
     Ok(true)
 }

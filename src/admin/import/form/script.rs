@@ -1,10 +1,9 @@
 //! Finds connectors and Kafka Connect workers in a shell script, for `pgoutbox import`. The script is never run.
 //!
-//! A connector can be in any word or here-document, whichever command receives it, or in environment variables.
-//! `FileContents` collects what the imported file holds, with one `Candidate` for each connector that is found.
+//! A connector can be in any word or here-document, whichever command receives it, or in
+//! environment variables.
 //!
-//! The lexer in `shell` splits the script into `Word`s, and rewrites a variable whose value it does not know as `${env:NAME}`.
-//! The words of one command or pipeline have the same `pipeline_id`. The module `flat` recognizes the environment variables.
+//! The lexer rewrites a variable whose value it does not know as `${env:NAME}`.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -32,7 +31,7 @@ pub(super) fn is_script(text: &str) -> bool {
     COMMAND.is_match(text)
 }
 
-/// Adds the script's connectors and workers to `contents`. `text` begins on `line` of the imported file.
+/// Adds the script's connectors and workers to `contents`.
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let words = shell::words(text, line, MAX_ITEMS).ok_or_else(|| {
         let message = format!(
@@ -42,7 +41,6 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
         );
         ConfigError::invalid(NO_LOCATION, message)
     })?;
-    // The number of items is also limited for the whole file, of which this script may be only a part.
     contents.count_towards_limits(words.len())?;
 
     // A request to `…/connectors/NAME/config` has the connector's name in its URL, which is another word of the same pipeline.
@@ -55,7 +53,6 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     for word in words.iter().filter(|word| word.text.contains(['{', '\n'])) {
         let Some(body) = embedded_text(&word.text) else { continue };
         let count_before_word = contents.connectors.len();
-        // This parses the text like an imported file of its own, and appends the connectors in it to `contents.connectors`.
         contents.read_embedded(body, word.line)?;
         for candidate in contents.connectors.iter_mut().skip(count_before_word) {
             apply_script_context(
@@ -67,8 +64,8 @@ pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result
     }
     read_environments(contents, &words)?;
 
-    // A script that calls Kafka Connect's REST API without an inline connector may upload a file instead. `unreadable` collects
-    // the reasons why a connector could not be read.
+    // A script that calls Kafka Connect's REST API without an inline connector may upload a file
+    // instead.
     if contents.connectors.len() == count_before_script && text.contains("/connectors") {
         contents.unreadable.extend(words.windows(2).find_map(uploaded_file_error));
     }
@@ -91,11 +88,11 @@ fn name_in_url(word: &str) -> Option<&str> {
     word.trim_end_matches('/').strip_suffix("/config")?.rsplit_once('/').map(|(_, name)| name)
 }
 
-/// Completes a connector that was found in `word`: gives it the `name` from the command's URL unless it has one, restores
-/// `${routedByValue}`, and adds *assumptions*: notes that tell the user how the script's variables were interpreted.
+/// Completes a connector that was found in `word`: gives it the `name` from the command's URL
+/// unless it has one, restores `${routedByValue}`, and adds assumptions that say how the script's
+/// variables were interpreted.
 fn apply_script_context(candidate: &mut Candidate, word: &Word, name: Option<&str>) {
     if let Some(name) = name {
-        // An *implied* setting is one that the import adds, and so never reports as an unused option.
         candidate.options.set_default(Setting::implied("name", name));
     }
     if !word.substituted_variables.is_empty() {

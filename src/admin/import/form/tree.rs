@@ -1,15 +1,14 @@
 //! Searches YAML and JSON documents for connectors and Kafka Connect workers, for `pgoutbox import`.
 //!
-//! Any node can be a connector, a container's environment, or a string that embeds another format, such as a script.
-//! An environment variable is represented as a `Scalar`, whose `path` is the variable's name.
-//! [`FileContents`] collects the connectors and workers that are found, and limits how much nested content is read.
-//! The module `flat` recognizes them in environment variables, and `resource` in Kubernetes resources.
+//! Any node can be a connector, a container's environment, or a string that embeds another format,
+//! such as a script. An environment variable is represented as a `Scalar`, whose `path` is the
+//! variable's name.
 
 use super::{FileContents, NO_LOCATION, flat, resource};
 use crate::admin::import::options::{CONNECTOR_CLASS_OPTION, Options, Setting};
 use crate::config::{ConfigError, Scalar, Tree, TreeContent, parse_documents};
 
-/// Adds what the documents in `text` define to `contents`. `text` begins on `line` of the imported file.
+/// Adds what the documents in `text` define to `contents`.
 pub(super) fn read(contents: &mut FileContents, text: &str, line: u32) -> Result<(), ConfigError> {
     let documents = parse_documents(text, line).map_err(|error| match is_template(text) {
         true => ConfigError::invalid(NO_LOCATION, UNRENDERED_TEMPLATE_MESSAGE),
@@ -101,7 +100,6 @@ impl DocumentVisitor<'_> {
         let scalars = tree.scalars();
         let mut options = Options::of(scalars.iter().map(|it| Setting::from_scalar(&it.path, it)))?;
         if let Some(name) = name {
-            // An *implied* setting is one that the import adds, and so never reports as an unused option.
             options.set_default(Setting::implied("name", name));
         }
         self.contents.add_connector(options);

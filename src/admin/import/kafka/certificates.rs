@@ -17,7 +17,7 @@ const SECRETS: [(&str, &str, &str); 5] = [
     ("ssl.key.password", "ssl.key.password", "KAFKA_KEY_PASSWORD"),
 ];
 
-/// Adds the TLS settings of a connector's `producer` to the sink's `properties`. A value's `notes` become YAML comments.
+/// Adds the TLS settings of a connector's `producer` to the sink's `properties`.
 pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mapping) {
     let store_type = |store: &str| {
         producer.get(&format!("ssl.{store}.type")).map(|it| it.value.to_ascii_uppercase())
@@ -29,8 +29,6 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
     // has the format and the path to which the user must export the store.
     let mut set_path = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
         None => {
-            // `translate_value` converts Kafka Connect's `${…}` references to pgoutbox's. If that is impossible, the generated
-            // configuration reads the path from this environment variable.
             let fallback_variable =
                 if name.contains(".ca.") { "KAFKA_CA_FILE" } else { "KAFKA_KEYSTORE" };
             let path = translate_value(path, fallback_variable);
@@ -39,7 +37,6 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
         Some((format, converted)) => {
             let note =
                 format!("The Java store `{path}` must be exported as {format} to `{converted}`.");
-            // The import's summary shows the note too.
             producer.connector.record_assumption(note.clone());
             properties.set_with_comments(vec![note], name, converted);
         }
@@ -72,8 +69,8 @@ pub(super) fn add_tls_properties(producer: Producer<'_>, properties: &mut Mappin
         }
     }
 
-    // The import reports every option that it has not looked up. A PEM truststore needs no password, so this lookup only
-    // prevents that report.
+    // A PEM truststore needs no password. The lookup only keeps the option from being reported as
+    // unused.
     producer.get("ssl.truststore.password");
     for (java_name, librdkafka_name, variable) in SECRETS {
         if let Some(setting) = producer.get(java_name) {

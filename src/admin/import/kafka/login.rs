@@ -1,10 +1,4 @@
 //! Converts the Java producer's SASL and JAAS settings to those of the `kafka` sink, for `pgoutbox import`.
-//!
-//! `translate_value(value, variable)` converts the `${…}` references in a value to pgoutbox's syntax. If that is impossible, the result
-//! refers to the environment variable `variable` instead. `secret_reference` does the same, but never copies literal text.
-//! The result has the `text` to write into the YAML, and `notes` that become comments on it.
-//!
-//! A `Producer` looks up the Java producer's options, and a `Mapping` is a YAML map of the generated configuration.
 
 use super::Producer;
 use crate::admin::import::connector::Setting;
@@ -30,7 +24,7 @@ pub(super) fn add_sasl_settings(
 ) -> Result<(), ConfigError> {
     let jaas = producer.get("sasl.jaas.config").map_or("", |setting| &setting.value);
     let handler = producer.get("sasl.login.callback.handler.class");
-    // The import reports every option that it has not looked up. This option is not needed, so the lookup only prevents that report.
+    // This option is not needed. The lookup only keeps it from being reported as unused.
     producer.get("sasl.client.callback.handler.class");
 
     let Some(mechanism) = producer.get("sasl.mechanism") else {

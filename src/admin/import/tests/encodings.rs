@@ -1,15 +1,14 @@
 //! Tests how `pgoutbox import` converts Avro converters, and which differences from Debezium fail `--strict`.
 //!
-//! The basic connector of `connector_json` sets no converter, snapshot mode or timestamp column. Its only transform is an EventRouter
-//! named `outbox`. A later option replaces an earlier one of the same name, and an empty value counts as not set.
-//! `Summary::unaccepted` returns the names of the differences that fail `--strict`, given those that `--accept` names.
+//! The basic connector of `connector_json` sets no converter, snapshot mode or timestamp column.
+//! Its only transform is an EventRouter named `outbox`. A later option replaces an earlier one of
+//! the same name, and an empty value counts as not set.
 
 use super::*;
 use crate::schema::{Framing, IdType};
 
 /// Imports the basic connector with these additional options, and loads the result with dummy environment variables.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
-    // Every environment variable has the value `a:1`, which is also valid as `host:port`. Only the `PGOUTBOX…` variables are unset.
     let imported = import_text(&connector_json(options), NO_FILE).unwrap();
     let config = Config::parse(&imported.yaml, NO_CONFIG_FILE, &|name| {
         (!name.starts_with("PGOUTBOX")).then(|| "a:1".to_owned())

@@ -3,8 +3,8 @@
 //! Each test adds options to a basic connector with the table `shop.events` and the topic prefix `shop`. The words `hush`
 //! and `hunter2` stand for secrets, which must not appear in any output.
 //!
-//! That connector logs in to the database `shop` as `relay`, and its EventRouter is the transform `outbox`. `connector_json` returns
-//! the connector as JSON, with the given options added. `import_error` expects an import to fail, and returns the message.
+//! That connector logs in to the database `shop` as `relay`, and its EventRouter is the transform
+//! `outbox`.
 
 use super::*;
 

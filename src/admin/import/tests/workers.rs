@@ -1,7 +1,4 @@
 //! Tests which settings an imported connector inherits from its Kafka Connect worker and from command-line flags.
-//!
-//! `connector_json` returns a valid connector with the given options added. `import_text` imports a text without any flags,
-//! and takes an optional file path to show in errors. `import_error` expects the import to fail, and returns the message.
 
 use super::*;
 
@@ -89,7 +86,6 @@ fn producer_settings_are_inherited_without_secrets() {
         producer.ssl.keystore.key=hush\nproducer.ssl.truststore.type=PEM\n\
         producer.ssl.truststore.location=/ca.pem";
     let text = connector_json(&[("producer.override.linger.ms", "7")]);
-    // `debezium` is the entry point of the import. Its summary lists the environment variables that replace the secrets.
     let imported = super::super::debezium(&request(&text, worker)).unwrap();
     assert!(!format!("{imported:?}").contains("hush"));
     assert_contains(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");

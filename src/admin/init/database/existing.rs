@@ -1,15 +1,11 @@
-//! Decides whether a relay backfills or skips the *existing rows*, which a table has before the relay first reads it.
+//! Decides whether a relay backfills or skips the existing rows of its tables.
 //!
-//! `init` calls this for a new relay and for added tables. It counts the rows, asks the operator if necessary, and adds the
-//! choice to the stored state. A `backfill` parameter is `Some` if the choice is already made, as by `--existing`.
-//! A `Progress` describes a table's processed rows by a snapshot, and its default covers no rows.
-//! `options.is_manual` says that an operator ran the command, and can be asked through `observer`.
-//! `table.may_select()` says that the connected role can read all of a table's rows.
-//! `backfill_choice` remembers the decision for all shards, so that the operator is asked only once.
+//! `init` calls this for a new relay and for added tables. It counts the rows, asks the operator if
+//! necessary, and adds the choice to the stored state.
 //!
-//! A status column can be configured with two values: `unsent` for a new row, and `sent` for a marked one. An application may have left
-//! rows with a third value, such as `RETRY`. To *reset* such a row is to set it to `unsent`. A table's *order column* is its identity or
-//! serial column.
+//! A status column can be configured with two values: `unsent` for a new row, and `sent` for a
+//! marked one. An application may have left rows with a third value, such as `RETRY`. To *reset*
+//! such a row is to set it to `unsent`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -306,7 +302,7 @@ impl Init<'_> {
             };
 
         let mut rows = Vec::new();
-        // The notice also says whether the relay will set a status column in the skipped rows. The setting `mark` names that column.
+        // The notice also says whether the relay will set a status column in the skipped rows.
         let mut will_mark_rows = source.mode == SourceMode::Wal
             && source.table_configs().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {

@@ -28,7 +28,6 @@ impl Init<'_> {
             deployment::rows_passed_by_trial(session, &config.source, &view).await;
         let should_backfill = match self.options.backfill {
             Some(choice) => choice,
-            // `is_manual` means that an operator ran the command, unlike with an unattended `run --init`.
             None if undelivered_rows_notice.is_some() && self.options.is_manual => {
                 self.observer.confirm_backfill("rows that a trial has printed or skipped")?
             }

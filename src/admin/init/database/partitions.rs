@@ -36,7 +36,7 @@ impl Init<'_> {
             let has_maintenance_functions =
                 MissingPartitions::find(session, &table).await?.is_some();
             if !has_maintenance_functions {
-                // Read the table's partitioning from the catalog. `is_daily` means that its partitions are named like the relay's own.
+                // `is_daily` means that the partitions are named like the relay's own.
                 let partitioning = live::partitioning(session, &table).await?;
                 let Partitioning { is_partitioned, is_daily, .. } = partitioning;
                 if self.options.partitioned && !is_partitioned {

@@ -1,7 +1,5 @@
 //! Implements the steps of `init` for a polling relay: indexes, the privilege to update status columns, wakeup triggers
 //! and the stored state. A relay in WAL mode uses the steps for indexes and status columns too.
-//!
-//! The functions of `live` run their SQL on the connected database, as opposed to writing it into a script.
 
 use super::register::StartingPoint;
 use super::{APPLICATION_NAME, Init};
@@ -48,7 +46,6 @@ impl Init<'_> {
         if is_new {
             // A `reshard` may have removed the state since `init` began, and the replaced relay must not come back.
             shards::verify_count(session, &config.source).await?;
-            // This decides whether the rows that the tables already have are sent or skipped.
             let existing = self.decide_existing_rows().await?;
             // The new relay starts by reading its tables, rather than at a position of a slot.
             self.create_state(name, &existing, StartingPoint::Tables).await?;
@@ -65,7 +62,6 @@ impl Init<'_> {
     /// Creates the index and grants the privilege that a relay in WAL mode needs for each table with a status column.
     pub(super) async fn prepare_status_columns(&mut self) -> Result<(), Failure> {
         let catalog = self.context.catalog().await?;
-        // The setting `mark` configures a table's status column.
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
             self.ensure_index_and_update_grant(table, StatusColumn::of(table)?).await?;
         }

@@ -43,7 +43,6 @@ impl Init<'_> {
         }
 
         if access == ReceiptAccess::Missing {
-            // This finds a publication that would include the new tables, unless `receipts: on` overrides the check.
             if let Some(publication) = schema::obstructing_publication(session, source).await? {
                 let why = format!(
                     "receipts: a subscriber of publication {publication} would stop at the new tables; `receipts: on` creates them anyway"
@@ -73,7 +72,6 @@ impl Init<'_> {
     ) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
-        // Remove any earlier horizon.
         state.expect_no_receipts();
         // A relay that filters by replication origin gets no horizon. It never sees some rows, which the audit would report as missed.
         if source.origin == Origin::Any

@@ -1,13 +1,6 @@
 //! Implements the steps of `init` that create a relay's stored state and its slot, and that register tables added later.
 //!
-//! Throughout, `name` is the slot's name, which also identifies the stored state. *Existing rows* are those that a table
-//! has before the relay first reads it, and the operator chooses whether they are backfilled or skipped. The state's
-//! *registry* lists the relay's tables, and a `RelayView` combines the state with the current catalog. Taking ownership of
-//! the state raises its *epoch*, which fences any running session.
-//!
-//! The state's *checkpoint* says whether the relay reads its slot or its tables, and how far it has come. `options.is_manual` is true
-//! for `pgoutbox init`, and false for an unattended `run --init`. `options.backfill` is `Some(true)` for `--existing send`, `Some(false)`
-//! for `--existing skip`, and `None` without that option. The `observer` shows messages to the operator.
+//! Throughout, `name` is the slot's name, which also identifies the stored state.
 
 use std::sync::Arc;
 
@@ -66,7 +59,7 @@ impl Init<'_> {
             return Ok(());
         };
 
-        // `effective_state` gives the stored state in the current format, whichever release wrote it.
+        // `effective_state` has the current format, whichever release wrote the state.
         let known_state = stored.effective_state(&catalog, Some(source));
         // A new table that matches a registered pattern needs no choice, because all of its rows are sent.
         let added = catalog.tables.values().filter(|table| {
@@ -136,8 +129,7 @@ impl Init<'_> {
         let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
-            // `unconfigured` has the registered tables that are no longer configured. `count_in` takes a list of tables, which here
-            // has this one table, or none if it was dropped.
+            // `count_in` takes a list, which here has this one table, or none if it was dropped.
             let table = Vec::from_iter(catalog.unconfigured.get(oid).cloned());
             let unprocessed =
                 UnprocessedRows::count_in(session, &config.source, state, table).await;
@@ -194,7 +186,7 @@ impl Init<'_> {
             // A `reshard` may have removed the state since `init` began. Nobody would read a new slot for the replaced relay.
             store::shards::verify_count(session, &config.source).await?;
         }
-        // `untagged` removes the tag that a relay may have added to the position, which leaves the aligned LSN.
+        // The relay may have confirmed a tagged position.
         let confirmed_position = existing_slot
             .as_ref()
             .and_then(|slot| slot.confirmed_flush_lsn)
@@ -274,8 +266,8 @@ impl Init<'_> {
         // Creating the state has raised the epoch to 1, and each session raises it further.
         let has_relay_started = stored.row.epoch > 1;
         if existing.should_backfill || has_relay_started {
-            // Rows from before the slot may still have to be sent. `attach_slot` switches to the slot, and pins every table so that
-            // a backfill reads those rows.
+            // Rows from before the slot may still have to be sent. `attach_slot` pins every table,
+            // so that a backfill reads them.
             state.attach_slot(position);
         } else {
             // Starting directly at the slot skips the existing rows, so the audit must expect receipts only for later ones.
@@ -350,7 +342,6 @@ impl Init<'_> {
         // Membership is stored only for a set of several shards.
         let awaits_reshard = false;
         let membership = Membership::from_config(source, awaits_reshard);
-        // `of` is the number of shards in the set.
         state.registry_mut().shard = membership.filter(|shard| shard.of > 1);
         // The deployment records the relay's sinks, and whether it is a trial.
         let is_own_slot = !matches!(start, StartingPoint::ExistingSlot { is_own: false, .. });
@@ -358,8 +349,8 @@ impl Init<'_> {
         state.registry_mut().deployment =
             Some(if is_own_slot { deployment } else { deployment.on_adopted_slot() });
 
-        // `cutoff` is the progress under which exactly the existing rows count as processed, which skips them. For a backfill, the
-        // relay starts with empty progress instead.
+        // Under `cutoff`, exactly the existing rows count as processed, which skips them. A
+        // backfill starts with empty progress instead.
         let initial_progress =
             if existing.should_backfill { Progress::default() } else { existing.cutoff.clone() };
         match start {
@@ -373,7 +364,6 @@ impl Init<'_> {
         let relay_exists = false;
         existing.add_to_state(&mut state, relay_exists);
         let catalog = Catalog::read(session, source, state.table_oids()).await?;
-        // Bring the registry up to date with the configuration and the catalog.
         state.reconcile(source, &catalog);
 
         let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
@@ -404,8 +394,8 @@ impl Init<'_> {
                     if let Some(failure) = conflict {
                         return Err(failure);
                     }
-                    // Setting `mark` makes the relay poll by the status column from the start. If existing rows are to be skipped, it
-                    // stays unset: the relay first marks those rows as sent, and only then switches to the status column.
+                    // If existing rows are to be skipped, `mark` stays unset: the relay first marks
+                    // those rows as sent, and only then polls by the status column.
                     if existing.is_decided_by_status_column(table.oid) {
                         state.edit_entry(table.oid, |entry| {
                             entry.mark = Some(status_column);
@@ -427,8 +417,8 @@ impl Init<'_> {
         transaction.set_start_snapshot(start_snapshot).await?;
         let state_owner = transaction.take_ownership(&mut state, &catalog).await?;
         if is_own_slot {
-            // A deleted relay of the same name may have left parked events, with positions from another server.
-            // `renumber` gives them new places, and keeps their order.
+            // A deleted relay of the same name may have left parked events, with positions from
+            // another server. They get new places, in the same order.
             state_owner.renumber(session).await?;
             self.reset_receipt_horizon(&mut state, &catalog).await?;
         }

@@ -23,9 +23,8 @@ impl Init<'_> {
             table.describe_outbox(session, &config.source).await?;
             let exists = existing_tables(session).await?.contains(&table.name);
             if !exists {
-                // The SQL refuses to create the table if a publication would include it, because logical replication fails on a subscriber
-                // that lacks a published table.
-                // `live::migrate` runs SQL under the advisory lock that serializes concurrent runs of `init`.
+                // The SQL refuses to create the table if a publication would include it, because
+                // logical replication fails on a subscriber that lacks a published table.
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
             }
             self.report(
@@ -38,7 +37,7 @@ impl Init<'_> {
             self.repair_owner(&table).await?;
             self.repair_sequence(&table).await?;
 
-            // An obstacle is any reason why the relay cannot move rows. Try the grants, and warn if one remains.
+            // Try the grants, and warn if the relay still cannot move rows.
             if table.obstacle(session).await?.is_none() {
                 continue;
             }

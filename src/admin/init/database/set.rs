@@ -1,10 +1,7 @@
 //! Creates the stored states and the slots of a set of shards, for `init` and `reshard`.
 //!
-//! The states are created in one transaction, because `clean` and the relays rely on every row having a shard. `reshard`
-//! creates *pending* shards, which deliver nothing until its *handover* switches from the old set to them.
-//!
-//! `existing_rows` is the decision whether a new shard backfills or skips the rows that are already in its tables. `for_shard` returns
-//! an `Init` that works with one shard's configuration.
+//! The states are created in one transaction, because `clean` and the relays rely on every row
+//! having a shard.
 
 use std::cell::Cell;
 
@@ -29,14 +26,13 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let shard_configs = config.all_shards();
         let is_wal_mode = config.source.mode == SourceMode::Wal;
-        // Read the set's stored shards. This fails if the configuration has another number of shards.
         let stored_shards = shards::verify_count(session, &config.source).await?;
         let (known, missing): (Vec<_>, Vec<_>) = shard_configs
             .iter()
             .partition(|shard| stored_shards.get(shard.source.sharding.own_shard).is_some());
 
-        // A new set follows the operator's `--existing`. But if other shards exist, a missing shard has lost its state. Any of its rows
-        // may be unprocessed, so `Some(true)` forces a backfill of all of them.
+        // A new set follows the operator's `--existing`. But if other shards exist, a missing shard
+        // has lost its state. Any of its rows may be unprocessed, so all of them are backfilled.
         let backfill = if known.is_empty() { self.options.backfill } else { Some(true) };
         let mut new_shards = Vec::new();
         for shard in missing {
@@ -46,8 +42,8 @@ impl Init<'_> {
 
         let transaction = StateTransaction::begin(session, shard_name(config)).await?;
         for (shard, existing_rows) in &new_shards {
-            // Lock the shard's row in `pgoutbox.relay` in the same transaction. `StartingPoint::Tables` records that the shard must first
-            // read its tables. No slot position can be recorded yet, because the slots are created only after this transaction.
+            // The shard starts at its tables. No slot position can be recorded yet, because the
+            // slots are created only after this transaction.
             let mut locked_shard = transaction.lock_other_relay(shard_name(shard)).await?;
             self.for_shard(shard)
                 .write_state(
@@ -112,7 +108,7 @@ impl Init<'_> {
                 let extra_table_oids = Vec::new();
                 let catalog = Catalog::read(session, &shard.source, extra_table_oids).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
-                // The epoch is the state's fencing token. It must start above the epoch of any dropped shard of this name, because a
+                // The epoch must start above the epoch of any dropped shard of this name, because a
                 // process of that shard may still be running.
                 locked_shard.skip_earlier_epochs().await?;
                 locked_shard.take_ownership(&mut state, &catalog).await?;
@@ -184,7 +180,6 @@ pub(in crate::admin) async fn prepare_pending_shards(
 ) -> Result<(), Failure> {
     let context = Context { config, settings, session, catalog_cache: &CatalogCache::default() };
     let shard_configs = config.all_shards();
-    // `backfill_choice` remembers whether to backfill existing rows, so that the operator is asked only once. It starts undecided.
     let mut init = Init { context, admin, options, observer, backfill_choice: &Cell::default() };
     if let PendingStep::States = step {
         return init.create_pending_states(&shard_configs).await;

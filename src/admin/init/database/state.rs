@@ -19,8 +19,8 @@ impl Init<'_> {
             // In WAL mode, a relay can still stream with the oldest format, though without parking or retention.
             let can_run_unmigrated = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
-            // If the tables are ready, only the column for the format's version is missing, and the relay can run without it. Otherwise
-            // `CREATE_TABLES_SQL` both creates the missing tables and adds the missing columns to existing ones.
+            // If the tables are ready, only the column for the format's version is missing, and the
+            // relay can run without it.
             let sql = if is_ready { format::ADD_VERSION_SQL } else { format::CREATE_TABLES_SQL };
             // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone does not.
             // Missing privileges are tolerated if the relay can run anyway, because a deployment that runs `init` as the relay's
@@ -46,8 +46,7 @@ impl Init<'_> {
     }
 
     fn warn_unmigrated(&mut self) -> Result<(), Failure> {
-        // `is_manual` means that an operator ran `pgoutbox init`. Otherwise this is part of `run --init`, whose relay logs the warning
-        // itself.
+        // Under `run --init`, the relay logs the warning itself.
         if !self.options.is_manual {
             return Ok(());
         }

@@ -1,10 +1,10 @@
 //! Tests how `pgoutbox verify` matches Kafka records with outbox events, and which verdicts it gives.
 //!
-//! Events are numbered in insertion order. Event `n` is created at second `n`, and all records are in one partition.
-//! Events that do not fit in memory are compared in several passes, each for some of the keys.
+//! Events are numbered in insertion order. Event `n` is created at second `n`, and all records are
+//! in one partition.
 //!
-//! `match_record` takes a record's identity, its partition and offset, its timestamp in milliseconds, and whether it was resent.
-//! The verdict `Stale` means that the key's last record repeats this event, although the key has a newer one.
+//! `match_record` takes a record's identity, its partition and offset, its timestamp in
+//! milliseconds, and whether it was resent.
 
 use super::*;
 

@@ -9,7 +9,6 @@ const MIN_TOPIC_PART_BYTES: usize = 2;
 
 /// Returns the name of the first column whose value a Kafka Connect converter could have encoded as `bytes`.
 pub(super) fn source_column<'r>(row: &'r OutboxEvent, bytes: &[u8]) -> Option<&'r str> {
-    // Remove what Kafka Connect's JSON converter may have added around the value: a schema envelope, or the quotes of a string.
     let content = strip_json_encoding(bytes);
     let is_source = |(_, type_oid, text): &(&str, u32, &[u8])| match *type_oid {
         _ if **text == *content => true,
@@ -58,8 +57,8 @@ pub(super) fn topic_template(row: &OutboxEvent, topic: &str) -> String {
     yaml_quoted(best.map_or(topic, |(_, template)| template))
 }
 
-/// Returns the route's `value` setting that reproduces `value`, if that is an *envelope*: a JSON object whose first
-/// member `payload` holds the row's payload, and whose other members each come from a column.
+/// Returns the route's `value` setting that reproduces `value`, if that is an envelope whose first
+/// member is `payload`, and whose other members each come from a column.
 pub(super) fn envelope_setting(row: &OutboxEvent, value: &[u8]) -> Option<String> {
     let mut members: Vec<_> = json_members(value)?.into_iter().collect();
     // `json_members` sorts by name. Each member's JSON is a slice of `value`, so sorting by address restores the document's order.

@@ -1,7 +1,6 @@
 //! Finds the row and the route of each of Debezium's records, for `pgoutbox verify --migration`.
 //!
-//! This module compares the destinations, and [`RecordPair`] compares the content. *Theirs* is what Debezium sent, and
-//! *ours* is what pgoutbox would send. If a record's row was deleted, a made-up *stand-in row* is routed instead.
+//! This module compares the destinations, and [`RecordPair`] compares the content.
 //!
 //! A table does not record its rows' transactions, so rows are routed with `Transaction::default()`. The router identifies a sink or a
 //! route by its index in the configuration, which is the `.0` of its `sink` and `route` fields.
@@ -56,7 +55,7 @@ impl<'a> Matcher<'a> {
         let mut topics = BTreeSet::new();
         for table in &self.tables.all {
             for row in self.tables.sample(table).await? {
-                // `locate` finds the row's sink and destination. `cluster.sinks` has the indexes of the sinks that send to this cluster.
+                // `cluster.sinks` has the indexes of the sinks that send to this cluster.
                 if let Located::At(target) = self.router.locate(&row, &Transaction::default())
                     && cluster.sinks.contains(&usize::from(target.sink.0))
                 {
@@ -111,7 +110,6 @@ impl<'a> Matcher<'a> {
             tables.for_each_row_with_id(table, &ids, on_row).await?;
         }
 
-        // Compare the remaining records with stand-in rows, and restore the order of `records`.
         let mut outcomes = BTreeMap::new();
         for (id, entries) in by_id {
             // The report prints event IDs. If the header's value fits no table's ID column, it may be confidential data, so it is left out.
@@ -261,7 +259,6 @@ impl<'a> Matcher<'a> {
         has_row: bool,
     ) -> Outcome {
         let Some(route) = self.config.routes.get(route_index) else { return Outcome::default() };
-        // `logs` is the client that reads the cluster's topics, and knows their partition counts.
         let SampledRecord { cluster: Cluster { logs, .. }, topic, record: theirs } = sampled;
         RecordPair {
             topic,

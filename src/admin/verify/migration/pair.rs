@@ -1,10 +1,5 @@
 //! Compares the key, partition, headers and value of two records of one event, for `pgoutbox verify --migration`. Each
 //! difference names the responsible setting and, where possible, the value that fixes it.
-//!
-//! *Theirs* is the record that Debezium wrote, and *ours* is the one that pgoutbox would send. If the row was deleted,
-//! ours comes from a made-up *stand-in row*, so only encodings and header names can be compared. An *envelope* is a JSON
-//! value that holds the payload in a `payload` member, beside other columns. A route builds an envelope if it has the setting
-//! `value`, which is `route.message.value` here.
 
 use std::collections::BTreeSet;
 
@@ -160,8 +155,8 @@ impl<'p> RecordPair<'p, '_> {
     /// Returns a difference if `part` depends on an Avro schema, and the two records have different schema IDs.
     fn schema_id_difference(&self, part: Part<'_>) -> Option<Difference> {
         self.route.avro.iter().find_map(|avro| {
-            // Each `avro` describes the route's key or its value. The schema ID either precedes the data or is in a header.
-            // `framing.split` takes the data and that header, and returns the schema ID, if there is one, and the remaining bytes.
+            // Each `avro` describes the route's key or its value. The schema ID either precedes the
+            // data or is in a header.
             let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
             let data = if avro.part == RecordPart::Key { Part::Key } else { Part::Value };
             let header = Part::Header(&schema_id_header);

@@ -1,5 +1,5 @@
-//! Collects the report of `pgoutbox verify --migration`, which compares Debezium's records with those that pgoutbox
-//! would send. The report holds names and event IDs, never keys, values or header values.
+//! Collects the report of `pgoutbox verify --migration`. The report holds names and event IDs,
+//! never keys, values or header values.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use crate::sink::kafka::log::WholeRecord;
 /// The prefix of the headers with which Debezium identifies the Kafka Connect connector and task that wrote a record.
 pub(super) const DEBEZIUM_CONTEXT_PREFIX: &str = "__debezium.context.";
 
-/// The maximum number of distinct differences in the report. Their messages quote topic and header names, so without a limit,
-/// every record could add another one.
+/// The maximum number of distinct differences in the report. Their messages quote topic and header
+/// names, so every record could add another one.
 const MAX_GROUPS: usize = 100;
 /// The maximum number of skipped checks that are listed in `unverified`. Their messages quote topic and header names too.
 const MAX_NOTES: usize = 20;
@@ -141,7 +141,7 @@ impl MigrationReport {
         }
     }
 
-    /// Counts a difference in its group, and keeps the first few records as examples.
+    /// Counts a record under its difference, and keeps the first few records as examples.
     fn add_difference(&mut self, difference: Difference, example: &RecordExample) {
         if let Some(group) = self.differences.iter_mut().find(|it| it.difference == difference) {
             group.count += 1;

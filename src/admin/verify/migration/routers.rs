@@ -64,7 +64,6 @@ fn single_route_router(
     route.matches.clear();
     if let TargetConfig::Topic { topic, .. } = &mut route.target {
         topic.parts = vec![TemplatePart::Literal("any".to_owned())];
-        // `rename` would rewrite the name with a regular expression.
         topic.rename = None;
     }
 

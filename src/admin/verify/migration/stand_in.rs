@@ -1,8 +1,8 @@
-//! Makes up a *stand-in row* for a record whose outbox row was deleted, for `pgoutbox verify --migration`.
+//! Makes up a stand-in row for a record whose outbox row was deleted, for
+//! `pgoutbox verify --migration`.
 //!
-//! Routing that row shows the configuration's encodings and header names, although not the real content. *Theirs* is
-//! what Debezium sent, and *ours* is what the stand-in row produces. An *envelope* is a JSON value that holds the payload
-//! in a `payload` member, beside other columns.
+//! Routing that row shows the configuration's encodings and header names, although not the real
+//! content.
 
 use std::sync::Arc;
 
@@ -109,12 +109,11 @@ fn is_same_outline(theirs: Outline, ours: Outline) -> bool {
 
 /// Returns the text that the payload column most likely had, or `None` if the record's `value` does not reveal it.
 fn recover_payload(value: &[u8], type_oid: u32, route: &RouteConfig) -> Option<Vec<u8>> {
-    // A route with the setting `value` builds an envelope, so the payload is only one member of the record's value.
+    // In an envelope, the payload is only one member of the record's value.
     let envelope = if route.message.value.is_some() { json_members(value) } else { None };
     let value = envelope
         .and_then(|envelope| Some(envelope.get("payload")?.get().as_bytes()))
         .unwrap_or(value);
-    // This removes the schema wrapper and the string quoting that Debezium's converter may have added.
     let content = strip_json_encoding(value);
     // If the unquoted content is not JSON, the column itself held a JSON string, so keep the quotes.
     let json = || [&*content, value].into_iter().find(|it| is_json(it));

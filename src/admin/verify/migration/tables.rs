@@ -26,7 +26,7 @@ const SAMPLED_ROWS: usize = 1000;
 /// The maximum length of an event ID. The report prints IDs, and a longer `id` header may hold other data that must not be printed.
 const MAX_ID_BYTES: usize = 255;
 
-/// A page can select an extra SQL expression that identifies each row, which this module does not need.
+/// This module needs no expression that identifies each row of a page.
 const NO_IDENTITY_SQL: Option<&str> = None;
 
 pub(super) struct OutboxTables<'a> {
@@ -125,7 +125,7 @@ impl<'a> OutboxTables<'a> {
         let lock_timeout = Duration::from_secs(10);
         let statement_limits = Limits::PAGE.with_lock(lock_timeout);
         let query = PageQuery { statement_limits, is_for_delivery: false, ..PageQuery::new(query) };
-        // A page query can check that the server has not restarted since an earlier read. Only a reader that stores progress needs that.
+        // Only a reader that stores progress must check that the server has not restarted.
         let expected_server_run = None;
         query.read(self.session, table, expected_server_run, limits).await
     }

@@ -72,7 +72,6 @@ fn a_healthy_topic_has_no_problems() {
     };
     let broker_count = 1;
     assert_eq!(problems(vec![single], broker_count, MIB), NO_PROBLEMS);
-    // A retention of -1 is unlimited.
     assert_eq!(problems(vec![topic_with("retention.ms", "-1")], BROKER_COUNT, MIB), NO_PROBLEMS);
 }
 
