@@ -4,6 +4,26 @@
 //! [`Config::load`] reads one YAML file. A mistake in it is a [`ConfigError`], which names the file, line and column,
 //! and suggests a correction for a misspelled key. No error shows a value that may be a secret.
 //!
+//! A parser reads a `Field`, which is one YAML value with its location, or the `Fields` of a map:
+//!
+//! | Method | Result |
+//! |---|---|
+//! | `get(key)`, `need(key)` | The unparsed value of an optional key, or of a required one |
+//! | `read(key, parser)` | The parsed value of an optional key |
+//! | `read_or(key, default, parser)` | The same, with a default that is written as YAML |
+//! | `require(key, substitute, parser)` | The parsed value of a required key |
+//! | `choice(pairs)` | The value that `pairs` gives for the field's word |
+//! | `unexpanded_text()` | The text as it is written, with its references |
+//!
+//! Parsing stops at the first error, except in an *inspection*, which `config validate` and
+//! `config test` run. An inspection records each error, and continues with `None`, a default or a
+//! *substitute*, which is a dummy value such as "unset". It also substitutes an *unresolved* value,
+//! which refers to an unavailable variable or file.
+//!
+//! A *template* is text with *placeholders*, such as `outbox.event.${aggregate_type}`, which the
+//! router fills from each row. A route's *target* is the set of templates for its destination and
+//! message key.
+//!
 //! Each section of the file has a submodule with its types and its parser. These submodules support them:
 //!
 //! | Module | Responsibility |
@@ -14,7 +34,7 @@
 //! | `file` | Holds the file's text for a reload, and parses only what a command needs to reach the relay |
 //! | `input` | Detects changes in the referenced files |
 //! | `lint`, `mistakes`, `unbraced` | Find values that are valid but probably not meant, such as `$NAME` without braces |
-//! | `inspect` | An [`Inspection`] is a lenient parse for `config validate` and `config test`, which tolerates unset variables |
+//! | `inspect` | Runs an inspection, whose result is an [`Inspection`] |
 //! | `show` | Renders the effective configuration for `config show` |
 //! | `addressing` | How each kind of sink names its destinations |
 //! | `create` | The settings with which a sink creates missing topics or exchanges |
@@ -157,7 +177,7 @@ pub(crate) use template::{MAX_AMQP_NAME_BYTES, is_legal_topic_name};
 pub use tls::TlsFiles;
 pub use trial::{PreviewStart, TrialSource};
 
-/// The default `linger.ms` of the Kafka client with *adaptive batching*, in which the relay itself delays events to form batches.
+/// The default `linger.ms` of the Kafka client with adaptive batching.
 const ADAPTIVE_CLIENT_LINGER: Duration = Duration::from_micros(500);
 
 /// One relay's whole configuration. Code for one backend narrows `S` to that backend's settings.
@@ -319,8 +339,8 @@ impl Config {
         let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
         let context = ParseContext::new(env, read, base_dir);
         let config = yaml::parse(text, &context).and_then(|root| root::parse_config(&root));
-        // The parser has collected likely mistakes in `context`, such as `$NAME` for `${env:NAME}`. If one of them is in the value that
-        // was rejected, the error suggests its correction. After a successful parse, they become warnings.
+        // A likely mistake in the rejected value adds its correction to the error. After a
+        // successful parse, the likely mistakes become warnings.
         let config = config
             .map_err(|error| context.mistakes.append_correction(error).in_file(file.as_deref()))?;
         let likely_mistakes = context.mistakes.take_warnings();
@@ -336,8 +356,8 @@ pub struct Location {
 }
 
 impl Location {
-    /// Converts a location within an excerpt of a file, such as the JSON in a script that `import` reads, to a location in that file.
-    /// The excerpt begins on the file's line `line`, so `line - 1` lines precede it.
+    /// Converts a location within an excerpt of a file, such as the JSON in a script that `import`
+    /// reads, to a location in that file. The excerpt begins on the file's line `line`.
     fn shifted_to_line(self, line: u32) -> Self {
         Self { line: self.line.saturating_add(line.saturating_sub(1)), ..self }
     }

@@ -1,8 +1,5 @@
 //! Describes how each kind of sink names its destinations. Routing and the commands follow these rules, so they need
 //! no special cases for the kind of sink. Kafka's rules are here, and those of the other sinks are with their settings.
-//!
-//! A route gives its destination as a *template*, such as `orders.${region}`, whose placeholders are filled from each row's columns.
-//! A [`Field`] is a value in the YAML file, with its location for error messages.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText, is_legal_topic_name, target};

@@ -1,8 +1,9 @@
 //! Parses the `alerts` section: the rules that compare metrics with thresholds, and the receivers of their alerts.
 //! The `service` folder evaluates the rules and sends the alerts.
 //!
-//! An *endpoint* is the URL, credentials and TLS settings of an HTTP server. Other sections, such as the HTTP sink, reuse the receivers'
-//! endpoint parsers. A [`Field`] is one YAML value with its location in the file.
+//! An *endpoint* is the URL, credentials and TLS settings of an HTTP server. A rule fires while its
+//! metric is beyond its *threshold*, on the side that its *bound* gives. The alert resolves once
+//! the metric has returned to the *clear threshold*, which is `clear` in the file.
 
 mod metric;
 mod rule;
@@ -53,8 +54,8 @@ pub struct AlertRule {
     pub metric: AlertMetric,
     /// Whether the rule fires above or below `threshold`.
     pub bound: Bound,
-    /// The threshold in the metric's unit: a plain number, bytes or seconds. For a slot's `wal_status`, it is an index into
-    /// [`WAL_STATUSES`], which lists the statuses from best to worst.
+    /// The threshold in the metric's unit: a plain number, bytes or seconds. For a slot's
+    /// `wal_status`, it is an index into [`WAL_STATUSES`].
     pub threshold: f64,
     /// The value to which the metric must return before the alert resolves, which provides hysteresis. It is never on
     /// the firing side of `threshold`.
@@ -125,7 +126,6 @@ pub(super) fn parse_alerts(field: &Field<'_>) -> Result<AlertsConfig, ConfigErro
     let webhook = fields.get("webhook").map(|field| parse_receiver(field, ReceiverKind::Webhook));
     let receivers = alertmanagers.chain(webhook).collect::<Result<_, _>>()?;
 
-    // The second argument of `read_or` is the default, written as in the file.
     let repeat =
         fields.read_or("repeat", "1m", |field| field.duration_at_least(Duration::from_secs(1)))?;
     let labels = fields.read("labels", parse_labels)?.unwrap_or_default();
@@ -152,7 +152,8 @@ fn parse_labels(field: &Field<'_>) -> Result<BTreeMap<String, String>, ConfigErr
     Ok(labels)
 }
 
-/// Whether `name` is a valid Prometheus label name of at most 100 bytes. Rule names have the same restriction.
+/// Whether `name` is a valid Prometheus label name within the length limit. Rule names have the
+/// same restriction.
 fn is_valid_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
     (1..=100).contains(&name.len())

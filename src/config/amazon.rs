@@ -1,6 +1,4 @@
 //! Parses `sinks.NAME.sqs` and `sinks.NAME.sns`, the sinks for Amazon SQS and SNS, and the `queue` or `topic` of their routes.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 #![cfg_attr(not(feature = "aws"), allow(dead_code, reason = "only the sink reads the settings"))]
 
@@ -161,7 +159,6 @@ fn parse_account(
     };
     match service {
         AmazonService::Sqs => fields.read("account", parse_id),
-        // If the ID is missing or invalid, `config validate` continues with this dummy value.
         AmazonService::Sns => fields.require("account", "'000000000000'", parse_id).map(Some),
     }
 }

@@ -1,7 +1,6 @@
-//! Parses `aws_iam`, which configures IAM authentication for Amazon MSK or RDS. The credentials are not in the
-//! configuration: the relay finds them in the same places as the AWS CLI and SDKs.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `valid_text` returns a value's text if a predicate accepts it.
+//! Parses `aws_iam`, which configures IAM authentication for Amazon MSK, RDS, SQS or SNS. The
+//! credentials are not in the configuration: the relay finds them in the same places as the AWS CLI
+//! and SDKs.
 
 use super::field::Field;
 use super::{ConfigError, Secret};

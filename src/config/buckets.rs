@@ -1,8 +1,8 @@
 //! Parses `source.cassandra.buckets`, and converts between times and bucket names for the Cassandra backend.
 //!
-//! A *bucket* is a part of an outbox row's partition key. The application derives it from the minute of the write, or
-//! picks it from a fixed pool, and the relay must generate the same names to find the rows. Minutes are counted from
-//! the Unix epoch. A *pattern* is a `strftime` format such as `%Y-%m-%dT%H:%M`.
+//! The application derives a row's bucket from the minute of the write, or picks it from a fixed
+//! pool, and the relay must generate the same names to find the rows. Minutes are counted from the
+//! Unix epoch. A *pattern* is a `strftime` format such as `%Y-%m-%dT%H:%M`.
 
 use std::fmt::Write as _;
 
@@ -149,7 +149,6 @@ pub(super) fn parse_buckets(field: &Field<'_>) -> Result<Buckets, ConfigError> {
     let requirement = "must be `epoch_minutes`, `epoch_seconds`, `epoch_millis`, or a pattern with each of \
                 `%Y`, `%m`, `%d`, `%H` and `%M` once";
     let find_epoch_format = |text: &str| EPOCH_FORMATS.into_iter().find(|(name, _)| *name == text);
-    // The second argument of `read_or` is the default as YAML, where a value that starts with `%` needs quotes.
     let pattern = fields.read_or("minutes", "'%Y-%m-%dT%H:%M'", |field| {
         field.valid_text(requirement, |text| {
             find_epoch_format(text).is_some() || is_valid_pattern(text)

@@ -1,8 +1,7 @@
 //! Parses `source.cassandra`, the settings of the Cassandra backend.
 //!
-//! A Cassandra outbox imitates Kafka. Each row has a *topic*, a *partition* number and a time-based *offset*, and a
-//! consumer *group* keeps its offsets in the *lock table*. The rows of a topic and partition are divided into
-//! *buckets*, by default one per minute. A *sweep* reads a period again, to find rows that became visible late.
+//! ARCHITECTURE.md defines the backend's terms. The *lock table* is where a group keeps its
+//! offsets.
 
 use std::time::Duration;
 
@@ -46,7 +45,7 @@ const KEYS: [&str; 26] = [
 
 const MAX_PARTITIONS: u32 = 4096;
 const MAX_PAGE_ROWS: u32 = 50_000;
-/// The limit on configured durations, ten years. Longer ones would overflow the arithmetic on offsets.
+/// The limit on configured durations. Longer ones would overflow the arithmetic on offsets.
 const MAX_DURATION: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 #[derive(Clone, Debug)]
@@ -143,10 +142,6 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
     }
 
     let fields = &field.map_with_keys(&KEYS)?;
-    // `read_or(key, default, parser)` reads an optional key, whose default is written as YAML.
-    // `require(key, substitute, parser)` reads a mandatory key. Its substitute, such as "unset" or "64", is not a default. It only
-    // lets `config validate` go on to find further errors after it has reported this key as missing or invalid.
-    // `need(key)` returns the value of a mandatory key that has no substitute.
     let keyspace = fields.require("keyspace", "unset", parse_identifier)?;
     let table = fields.read_or("table", "outbox_events", parse_identifier)?;
     let partitions =
@@ -162,7 +157,7 @@ pub(super) fn parse_cassandra(field: &Field<'_>) -> Result<CassandraConfig, Conf
     let min_retention = Duration::from_secs(60);
 
     Ok(CassandraConfig {
-        // The sinks are not parsed yet. `config::root` sets this afterwards if one of them deduplicates events.
+        // `config::root` sets this once it has parsed the sinks.
         adds_sweep_header: false,
         contact_points: fields.require("contact_points", "unset", parse_contact_points)?,
         datacenter: fields.read("datacenter", Field::non_empty_text)?,

@@ -1,8 +1,5 @@
-//! Parses `routes[].cloudevents`, with which a route sends its events in the CloudEvents 1.0 format. Each attribute
-//! becomes a template, which the router renders from the event's row.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
-//! also takes the key's default as YAML text.
+//! Parses `routes[].cloudevents`, with which a route sends its events in the CloudEvents 1.0
+//! format. Each attribute becomes a template.
 
 use super::field::{Field, Fields};
 use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
@@ -94,9 +91,9 @@ pub(super) fn parse_cloudevents(
     let source = fields.need("source")?.template()?;
     let mut event_type = fields.read_or("type", "${event_type}", Field::template)?;
     if fields.get("type").is_none() {
-        // The relay later checks that the table has the columns that a template names. That check skips default templates, which have
-        // no location in the file. But every CloudEvent needs a `type`, so give this default the location of the `cloudevents` section,
-        // where a missing `event_type` column is then reported.
+        // The check of a template's columns skips default templates, which have no location in the
+        // file. But every CloudEvent needs a `type`, so give this default the location of the
+        // `cloudevents` section, where a missing `event_type` column is then reported.
         event_type.location = field.location;
     }
 

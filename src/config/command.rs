@@ -1,8 +1,8 @@
 //! Parses `password_command` and `token_command`. Each names a program that the relay runs to obtain a short-lived
 //! password or token, which the program prints.
 //!
-//! The parser normally warns that `$NAME` was probably meant as `${env:NAME}`. This module withdraws that warning
-//! wherever a shell will expand the variable.
+//! This module withdraws the warning about an unbraced `$NAME` wherever a shell will expand the
+//! variable.
 
 use super::field::{Field, Yaml};
 use super::{ConfigError, Secret};
@@ -34,7 +34,6 @@ pub(super) fn parse_secret_command(field: &Field<'_>) -> Result<SecretCommand, C
 
     // A shell in the list, as in `[bash, -c, SCRIPT]`, expands `$NAME` in its arguments.
     let is_shell = |word: &Field<'_>| {
-        // This is the word as it is written in the file, before any `${env:…}` is replaced.
         let Ok(path) = word.unexpanded_text() else { return false };
         let file_name = path.rsplit('/').next().unwrap_or(path);
         SHELLS.contains(&file_name)

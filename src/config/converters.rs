@@ -1,8 +1,5 @@
 //! Parses `routes[].converters`, with which the router encodes keys, values and headers as Kafka Connect's converters
 //! do. Consumers then receive the same bytes as from Debezium.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `need` returns a key's field. `choice` takes pairs of an
-//! allowed word and the value to return for it.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText};
@@ -124,7 +121,6 @@ pub(super) fn parse_converters(field: &Field<'_>) -> Result<ConvertersConfig, Co
     let header_choices = all.map(|converter| (converter.name(), converter));
     // `simple` applies only to headers.
     let [_simple, key_or_value_choices @ ..] = header_choices;
-    // The second argument of `read_or` is the default, written as in the file.
     let read_flag = |key| {
         fields.read_or(key, "false", |field| field.choice(&[("true", true), ("false", false)]))
     };

@@ -117,7 +117,7 @@ fn parse_queues(field: &Field<'_>) -> Result<Vec<(String, Vec<String>)>, ConfigE
                     "queue name `{name}` has `$exchange` as literal text, because a placeholder needs braces"
                 ),
                 correction: format!("write `{EXCHANGE_PLACEHOLDER}`"),
-                // There is no advice on how to silence the warning if the user really means the text `$exchange`.
+                // The warning cannot be silenced.
                 advice_if_literal: None,
             };
             field.context.mistakes.record_warning(value.key_location, mistake);

@@ -63,8 +63,8 @@ impl ConfigError {
         Self::invalid(location, format!("unknown {kind} `{name}`{suggestion}"))
     }
 
-    /// Makes the location relative to the whole file, if only an excerpt that begins on `line` was parsed. For example, `import` parses
-    /// the JSON within a shell script.
+    /// Makes the location relative to the whole file, if only an excerpt that begins on `line` was
+    /// parsed.
     #[must_use]
     pub(crate) fn shifted_to_line(self, line: u32) -> Self {
         Self { location: self.location.shifted_to_line(line), ..self }

@@ -1,7 +1,7 @@
 //! Expands the references `${env:NAME}`, `${env:NAME:-default}` and `${file:PATH}` in configuration values.
 //!
-//! It also splits *templates* into literals and *placeholders*, such as `${aggregate_id}`, which the router fills from
-//! each row. A [`Field`], which is one YAML value with its location, calls this module whenever a parser reads a scalar.
+//! It also splits templates into literals and placeholders. A [`Field`] calls this module whenever
+//! a parser reads a scalar.
 //!
 //! A scalar is expanded after the YAML has been parsed. The substituted text cannot add keys and is not expanded again,
 //! so a secret may contain anything, including `${`.
@@ -37,7 +37,7 @@ pub(super) struct ParseContext<'a> {
     pub(super) mistakes: LikelyMistakes,
     /// The regular expressions that have been compiled so far.
     pub(super) regexes: RegexCache,
-    /// The errors so far, if parsing continues after errors, as in `config validate`. With `None`, parsing stops at the first error.
+    /// The errors that an inspection has found so far. It is `None` outside an inspection.
     pub(super) inspection_log: Option<InspectionLog>,
     /// The size of the text that variables and files have added so far.
     expanded_bytes: Cell<usize>,
@@ -175,7 +175,8 @@ impl<'a> ParseContext<'a> {
                 .ok_or_else(|| error_at_dollar("`${` has no closing `}`".to_owned()))?;
             rest = tail;
 
-            // An unset variable or unreadable file is an error, except that `config validate` substitutes a dummy value.
+            // An unset variable or unreadable file is an error, except that an inspection gets a
+            // substitute.
             if let Some(variable) = inner.strip_prefix("env:") {
                 let value =
                     self.expand_variable(variable, |reason| field.fail_or_substitute(reason));

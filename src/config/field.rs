@@ -2,8 +2,6 @@
 //!
 //! A [`Field`] is one YAML value, and [`Fields`] looks up the entries of a map. Errors name the value's path and
 //! location. The accessors also record the keys, defaults and secrets that `config show` needs.
-//!
-//! Parsing normally stops at the first error. An *inspection*, such as `config validate`, records it and continues.
 
 use std::time::Duration;
 
@@ -164,7 +162,7 @@ impl<'a> Field<'a> {
         self
     }
 
-    /// Reads the value as a template, whose placeholders, such as `${aggregate_id}`, are filled from each row.
+    /// Reads the value as a template.
     pub(super) fn template(&self) -> Result<TemplateText, ConfigError> {
         let parts = self.context.expand_template(self)?;
         Ok(TemplateText { parts, location: self.location, ..TemplateText::default() })

@@ -1,5 +1,6 @@
-//! Reads a configuration file for a reload. The relay parses all of it. `pgoutbox reload` parses only what it needs to reach
-//! the relay, so that it works without the relay's secrets and despite a mistake elsewhere in the file.
+//! Reads a configuration file for a reload. The relay parses the whole file. `pgoutbox reload`
+//! parses only what it needs to reach the relay, so that it works without the relay's secrets and
+//! despite a mistake elsewhere in the file.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -60,6 +61,7 @@ impl ConfigFile {
     }
 }
 
+/// Reads the [`RelayAccess`] from the file's top level, and ignores all other settings.
 fn read_access(root: &Field<'_>) -> Result<RelayAccess, ConfigError> {
     let fields = root.map_with_any_keys()?;
     let settings = fields.read_or("http", "{}", http::parse_http)?;
@@ -69,7 +71,8 @@ fn read_access(root: &Field<'_>) -> Result<RelayAccess, ConfigError> {
         #[cfg(feature = "cassandra")]
         Some(cassandra) => {
             let source = cassandra.map_with_any_keys()?;
-            // The relay checks that there are no more shards than partitions.
+            // The number of partitions only limits the number of shards, which the relay checks
+            // itself.
             let partitions = u32::MAX;
             let sharding = shard::parse_for_cassandra(&source, partitions)?;
             (source, sharding)

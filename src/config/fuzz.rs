@@ -29,7 +29,7 @@ pub(crate) fn with_routes(config: &Config, text: &str) -> Option<Config> {
     let base_dir = PathBuf::new();
     let context = ParseContext::new(&|_variable| None, &read_fake_file, base_dir);
     let root = yaml::parse(text, &context).ok()?;
-    // The route parser takes each sink's settings as an `Option`, in which `None` is an invalid sink. All sinks of `config` are valid.
+    // `None` would stand for an invalid sink.
     let sinks = Vec::from_iter(config.sinks.iter().cloned().map(|(name, sink)| (name, Some(sink))));
     let root_fields = root.map_with_any_keys().ok()?;
     let routes = route::parse_routes(&root_fields, &sinks, &route::POSTGRES_DEFAULTS).ok()?;
@@ -58,7 +58,6 @@ pub fn configuration(bytes: &[u8]) {
             !error.contains(SECRET_FILE_CONTENT) || reads_non_secret_from_file(text),
             "{error}"
         ),
-        // `redacted_yaml` is what `config show` prints.
         Ok(Config { redacted_yaml: printed, .. }) => {
             assert!(!printed.contains(SECRET_FILE_CONTENT), "{printed}");
             let reparsed = parse(&printed).unwrap_or_else(|error| panic!("{error}:\n{printed}"));

@@ -1,7 +1,5 @@
 //! Parses the `http` section, which configures the relay's own endpoint for metrics, health probes, status and
 //! operators' requests.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

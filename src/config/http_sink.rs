@@ -2,9 +2,6 @@
 //!
 //! Paths and headers can contain values from rows. The rules here keep such a value from redirecting a request, or from
 //! changing its framing or credentials.
-//!
-//! A `Field` is one YAML value. Among the entries of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
-//! also takes the key's default as YAML text. `parse_text` takes the error message for an invalid value, and then the parser.
 
 use std::time::Duration;
 
@@ -64,7 +61,6 @@ pub struct HttpSinkConfig {
 
 /// The rules for this sink's destinations, which are paths below its URL. A request has no message key.
 pub(super) static PATH_RULES: NameRules = NameRules {
-    // A route names its destination under this YAML key, and error messages call a destination by the same word.
     word: "path",
     requirement: "at most 2048 URL characters that begin with `/` or `?`, with no segment that is empty, `.` or `..`, \
                   and no `/` or `\\` from a row",
@@ -148,7 +144,6 @@ fn parse_signing_key(field: &Field<'_>) -> Result<hmac::Key, ConfigError> {
 
 /// Parses a route's `path`, and checks its literal text against [`PATH_RULES`].
 fn parse_path_template(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
-    // This is the path as it is written in the file, before any `${env:…}` or `${file:…}` is replaced.
     let written = field.unexpanded_text()?;
     if written.contains("${env:") || written.contains("${file:") {
         return Err(field.invalid(

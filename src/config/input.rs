@@ -1,9 +1,9 @@
 //! Detects changes in the files that are read only once per configuration, such as secrets in `${file:…}` and Kafka's
 //! certificates.
 //!
-//! A secret store or Kubernetes can replace them without notice. The relay therefore keeps a hash of each file, checks
-//! it periodically, and reloads when it differs. A file that is read anew for every connection, such as the database password, needs no
-//! reload and is not watched.
+//! A secret store or Kubernetes can replace them without notice. The relay therefore keeps a hash
+//! of each file, checks it periodically, and reloads when it differs. A file that is read again for
+//! every connection, such as the database password, needs no reload and is not watched.
 
 use std::hash::BuildHasher;
 use std::path::{Path, PathBuf};
@@ -61,7 +61,6 @@ routes: [{{sink: tasks}}]
             folder.path().display()
         );
         let file = folder.path().join("relay.yaml");
-        // The closure stands for an environment without variables.
         let config = Config::parse(&text, Some(file), &|_| None).unwrap();
 
         let file_name = |file: &WatchedFile| file.path().file_name().unwrap().to_owned();

@@ -1,8 +1,5 @@
-//! Implements the *inspection* of a configuration, for `config validate` and `config test`. An inspection reports all
-//! errors instead of only the first, and works even if the referenced variables and secret files are unavailable.
-//!
-//! An inspection uses the ordinary parser, which reads a tree of YAML values called [`Field`]s. Where the parser would otherwise stop,
-//! [`Field::read_or_record_error`] records the error, and the caller continues with a default.
+//! Implements the inspection of a configuration. It uses the ordinary parser: where that would
+//! otherwise stop, [`Field::read_or_record_error`] records the error, and the caller continues.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -18,8 +15,8 @@ const UNRESOLVED_SUBSTITUTE: &str = "unset";
 /// The result of an inspection.
 #[derive(Debug, Default)]
 pub struct Inspection {
-    /// The configuration, unless an error ended the parsing. It has substitutes for invalid and unresolved values, so
-    /// no relay may run with it.
+    /// The configuration, unless an error ended the parsing. It has substitutes, so no relay may
+    /// run with it.
     pub config: Option<Config>,
     pub errors: Vec<ConfigError>,
     pub unresolved: Vec<Unresolved>,
@@ -46,7 +43,6 @@ pub(super) struct InspectionLog {
 impl Inspection {
     /// Reads and inspects `file`. `shard_flag` is the value of `--shard`. Fails only if the file cannot be read.
     pub fn load(file: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        // `environment` looks up the process's variables, except that `--shard` overrides the variable with the shard's index.
         Ok(Self::from_text(&super::read_file(file)?, file, &super::environment(shard_flag)))
     }
 
@@ -77,8 +73,8 @@ impl Inspection {
         errors.retain(|error| unresolved.iter().all(|value| value.location != error.location));
         errors.sort_by_key(|it| it.location);
         errors.dedup_by(|a, b| a.location == b.location && a.message == b.message);
-        // The parser also notes values that are probably not what the user meant. If such a value also has an error, the suggested
-        // correction is appended to that error. The remaining notes become warnings.
+        // A likely mistake in a value that has an error adds its correction to that error. The
+        // others become warnings.
         let errors =
             errors.into_iter().map(|error| context.mistakes.append_correction(error)).collect();
         let likely_mistakes = context.mistakes.take_warnings();

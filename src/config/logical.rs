@@ -1,7 +1,5 @@
 //! Parses `source.postgres.messages`, which selects the logical messages that are events, by their prefix. An
 //! application writes them to the WAL with `pg_logical_emit_message`, and so needs no outbox table.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, and `read` parses an optional one.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +53,6 @@ fn parse_entry(item: &Field<'_>) -> Result<LogicalConfig, ConfigError> {
     let prefix = prefix
         .valid_text(requirement, |prefix| (1..=MAX_MESSAGE_PREFIX_BYTES).contains(&prefix.len()))?;
     let contents = [("columns", LogicalContent::Columns), ("payload", LogicalContent::Payload)];
-    // The key `content` defaults to "columns".
     let content = fields.read_or("content", "columns", |field| field.choice(&contents))?;
     let columns = fields.read("columns", table::parse_columns)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();

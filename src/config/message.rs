@@ -1,11 +1,7 @@
 //! Parses the settings of a route that determine the timestamp, partition, value and encoding of its messages.
 //! `config::route` calls this module, and handles the destination, the key and the headers.
 //!
-//! A `Field` is one YAML value, and `Fields` are the entries of a map. Their method `read` parses an optional key,
-//! `read_or` also takes a default as YAML text, and `need` returns a key that must be present.
-//!
-//! A `TemplateText` is text with placeholders such as `${aggregate_id}`, which are filled from each row. A setting that names a column
-//! is stored as a template that has only that column's placeholder.
+//! A setting that names a column is stored as a template that has only that column's placeholder.
 
 use super::cloudevents::{self, CloudEventsConfig, CloudEventsMode};
 use super::converters::{self, ConvertersConfig};

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use super::{ConfigError, ConfigWarning, Location};
 
+/// A value that is valid, but probably not what the user meant.
 #[derive(Debug)]
 pub(super) struct LikelyMistake {
     pub(super) message: String,

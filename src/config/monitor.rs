@@ -1,7 +1,5 @@
 //! Parses the `monitor` section. The monitor periodically queries PostgreSQL over an SQL connection, to report the
 //! slot's lag and to forecast when the WAL will reach its limit or fill its disk.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,7 +30,6 @@ pub(super) fn parse_monitor(field: &Field<'_>) -> Result<MonitorConfig, ConfigEr
     let fields =
         field.map_with_keys(&["interval", "all_slots", "wal_volume_size", "wal_volume_path"])?;
     let min_interval = Duration::from_millis(100);
-    // The size may be from 1 MiB to 1 EiB.
     let size = fields.read("wal_volume_size", |field| field.bytes_between(MIB, EIB))?;
     let path = fields.read("wal_volume_path", Field::non_empty_text)?;
     let wal_volume = match (size, path) {

@@ -2,8 +2,6 @@
 //!
 //! Subjects and headers can contain values from rows. The rules here keep such a value from addressing a system
 //! subject or setting a header that controls the server.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 #![cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the sink reads the settings"))]
 
@@ -63,18 +61,14 @@ pub struct CreateStream {
 
 /// The rules for this sink's destinations, which are subjects. A NATS message has no key.
 pub(super) static SUBJECT_RULES: NameRules = NameRules {
-    // A route names its destination under this YAML key, and error messages call a destination by the same word.
     word: "subject",
     requirement: "at most 512 bytes of non-empty tokens separated by `.`, without whitespace, `*` or `>`, and not \
                   beginning with `$` or `_`",
     is_valid: is_valid_subject,
-    // Column values are inserted unchanged.
     escape: None,
     has_key: false,
     has_partitions: false,
-    // A route without a subject gets the default destination for its database, such as `outbox.event.${aggregate_type}`.
     default: DefaultName::OfSource,
-    // This parses a route's `subject`, and checks its literal text with `is_valid`.
     read: |field| {
         let template = target::parse_destination_name(field)?;
         SUBJECT_RULES.check(field, template)
@@ -120,7 +114,6 @@ pub(super) fn parse_nats(field: &Field<'_>) -> Result<NatsConfig, ConfigError> {
     ])?;
     let (tls, tls_first) = fields.read("tls", parse_tls)?.unzip();
     Ok(NatsConfig {
-        // If `servers` is missing or invalid, `config validate` continues with the dummy value "unset" to find further errors.
         servers: fields.require("servers", "unset", parse_servers)?,
         login: parse_login(&fields)?,
         tls,

@@ -1,7 +1,5 @@
 //! Parses the settings that tell the relay what to do with an event that cannot be delivered: a route's `refused`,
 //! `dead_letter` and `unroutable`, and the limits in the top-level `parking` section.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use super::field::{Field, Fields, MIB, PIB};
 use super::target::parse_dead_letter_target;
@@ -53,7 +51,6 @@ pub(super) fn parse_rejection_policy(
     let dead_letter_field = fields.get("dead_letter");
     // Naming a dead-letter destination implies the policy `dead_letter`.
     let default = if dead_letter_field.is_some() { "dead_letter" } else { "park" };
-    // `choice` takes pairs of an allowed word and the value to return for it. Here, the value is the word itself.
     let policies = ["park", "halt", "drop", "dead_letter"].map(|policy| (policy, policy));
     let policy = fields.read_or("refused", default, |field| field.choice(&policies))?;
     match (policy, dead_letter_field) {

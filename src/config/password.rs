@@ -1,7 +1,5 @@
 //! Parses `password`, `password_command` and `aws_iam`, the mutually exclusive ways to supply a password. The parsers of
 //! the databases and the brokers share this module.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `get` returns a key's value if it is present, and `read` also parses it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -96,10 +96,8 @@ impl Rename {
         })
     }
 
-    /// Describes this rule as text, for inclusion in [`super::TemplateText::stable_encoding`], which describes a route's template.
-    ///
-    /// An unfinished resend stores a hash of those descriptions to detect that the routes have changed. The format must never change, or
-    /// an upgrade would look like a change of the routes.
+    /// Describes this rule as text, for inclusion in [`super::TemplateText::stable_encoding`]. The
+    /// format must therefore never change.
     pub(super) fn stable_encoding(&self) -> String {
         let pieces = self.replacement.iter().map(|piece| match piece {
             ReplacementPiece::Literal(text) => format!("Literal({text:?})"),

@@ -3,9 +3,6 @@
 //! A schema comes from a local file, which is compiled here, or from a Confluent or Apicurio registry, from which
 //! `net::registry::load` fetches it later. A *subject* is the registry's name for a series of schema versions. The
 //! *framing* is the way in which a record carries its schema's ID: in a prefix, in a header, or not at all.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
-//! also takes the key's default as YAML text.
 
 use std::sync::Arc;
 
@@ -306,8 +303,9 @@ fn parse_registry(fields: &Fields<'_>) -> Result<Option<RegistryConfig>, ConfigE
     let parsed = fields.read("registry", |field| parse_endpoint(field, example_url))?;
     let endpoint = match (parsed, fields.get("registry")) {
         (Some(endpoint), _) => endpoint,
-        // The URL is invalid or unresolved, but `config validate` continues. It gets a dummy URL, which looks like Apicurio's if the
-        // other settings require Apicurio. Those settings would otherwise be reported as errors too.
+        // The URL is invalid or unresolved, but an inspection continues. It gets a dummy URL, which
+        // looks like Apicurio's if the other settings require Apicurio. Those settings would
+        // otherwise be reported as errors too.
         (None, Some(_)) => {
             let framing_name = fields.get("framing").and_then(|field| field.unexpanded_text().ok());
             let is_apicurio = fields.get("group").is_some()

@@ -1,8 +1,5 @@
 //! Parses `source.postgres`, the settings of the PostgreSQL backend, and rejects combinations that cannot work. It also
 //! looks up the settings that apply to an outbox table or to the prefix of a logical message.
-//!
-//! `read_or` takes a key, its default as YAML, and a parser. `need` returns a key's field, or fails if it is missing.
-//! `choice` takes pairs of an allowed word and the value to return for it. `MIB`, `PIB` and `EIB` are 1 MiB, 1 PiB and 1 EiB in bytes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +90,7 @@ pub struct PostgresConfig {
     pub needs_declarations: bool,
     /// A copy of the routes, from which the backend learns which columns it must follow through migrations.
     pub routes: Arc<[RouteConfig]>,
-    /// How a trial or `pgoutbox tail` reads the source. It is `None` for a relay with a configuration file.
+    /// How a trial or `pgoutbox tail` reads the source. It is `None` for an ordinary relay.
     pub trial: Option<TrialSource>,
     /// The configured `slot` of a reader that does not use it, such as `pgoutbox tail`. The reader still needs that relay's column history.
     pub observed_slot: Option<String>,
@@ -149,14 +146,14 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
     let limits = SizeLimits::read(&fields)?;
     let modes = [("wal", SourceMode::Wal), ("table", SourceMode::Table)];
     let mode = fields.read_or("mode", "wal", |field| field.choice(&modes))?;
-    // `config validate` continues after errors. If it treated an invalid `slot` as absent, it would also reject every setting that needs
-    // a slot. `require` makes it continue with the dummy value "unset" instead. The same method supplies a dummy `url` below.
+    // If an inspection treated an invalid `slot` as absent, it would also reject every setting that
+    // needs a slot. `require` gives it a substitute instead.
     let slot = match fields.get("slot") {
         Some(_) => Some(fields.require("slot", "unset", parse_slot_name)?),
         None => None,
     };
 
-    // Reject settings that conflict with a table's `schedule`, which names a second table that holds events until they are due.
+    // Reject settings that conflict with a table's `schedule`.
     let has_slot = slot.is_some();
     if let Some(reason) = super::schedule::find_conflict(&tables, &patterns, has_slot) {
         return Err(fields.need("tables")?.invalid(&reason));
@@ -226,7 +223,6 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
             .read_or("audit_budget", "12GiB", |field| field.bytes_between(MIB, PIB))?,
     };
 
-    // Reject several shards if another setting, such as `messages`, cannot work with them.
     if let Some(obstacle) = source.sharding_conflict()
         && source.sharding.has_multiple_shards()
     {
@@ -239,7 +235,6 @@ pub(super) fn parse_postgres(field: &Field<'_>) -> Result<PostgresConfig, Config
         ));
     }
 
-    // Replace the configured names of the slot and the publication with those of this process's shard.
     Ok(source.for_shard(source.sharding.own_shard))
 }
 
@@ -294,7 +289,7 @@ impl PostgresConfig {
     pub fn without_stored_state(&self, trial: TrialSource) -> Self {
         let mut source = self.clone();
         source.mode = match trial {
-            // A preview is a trial that only runs read-only queries on the tables. The other trials stream from a temporary slot.
+            // A preview only queries the tables. The other sources stream from a temporary slot.
             TrialSource::Preview(_) => SourceMode::Table,
             TrialSource::Ordinary | TrialSource::CopyOfSlot(_) => SourceMode::Wal,
         };
@@ -304,7 +299,7 @@ impl PostgresConfig {
         source
     }
 
-    /// Whether this is a preview, which polls the tables with read-only queries and keeps its position in memory.
+    /// Whether the source is a [`TrialSource::Preview`].
     pub fn is_preview(&self) -> bool {
         matches!(self.trial, Some(TrialSource::Preview(_)))
     }

@@ -1,8 +1,5 @@
 //! Parses `sinks.NAME.rabbitmq`, the settings of a RabbitMQ sink. The credentials, the SASL mechanism and the heartbeat
 //! can also be a part of the URLs, but the sink's own keys take precedence.
-//!
-//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read` parses an optional key, and `read_or` also takes its
-//! default as YAML text. `require` parses a mandatory key, and `need` returns one unparsed.
 
 use std::time::Duration;
 
@@ -82,7 +79,6 @@ pub(super) fn parse_rabbitmq(field: &Field<'_>) -> Result<RabbitMqConfig, Config
     // Errors about the URL point to the whole section if the key is missing.
     let url = fields.get("url").unwrap_or(field);
     let password = parse_password(&fields)?;
-    // If `url` is missing or invalid, `config validate` continues with the dummy value "amqps://unset" to find further errors.
     let servers = fields
         .require("url", "amqps://unset", |url| parse_servers(url, &fields, password.as_ref()))?;
     let Some(first_server) = servers.first() else {

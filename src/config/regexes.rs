@@ -28,7 +28,7 @@ const FIX: &str =
 /// The compiled expressions of one file. Equal patterns are compiled and counted only once.
 #[derive(Default)]
 pub(super) struct RegexCache {
-    /// The anchored and the unanchored form of each expression, by its pattern.
+    /// The two forms of each expression, by its pattern.
     compiled: RefCell<HashMap<String, [Regex; 2]>>,
     /// The total size of the expressions above [`SMALL_REGEX_BYTES`], each rounded up to a power of two.
     total_bytes: Cell<usize>,

@@ -1,8 +1,5 @@
 //! Parses the top level of the configuration file into a [`Config`]. It calls the parser of each section, and then
 //! derives the settings that depend on several sections.
-//!
-//! `fields.read_or(key, default, parser)` parses the YAML text `default` if the key is absent.
-//! `field.choice` takes pairs of an allowed word and the value to return for it.
 
 use std::time::Duration;
 
@@ -34,7 +31,6 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         "alerts",
     ])?;
 
-    // `config validate` continues after an error, to report all of them. If `source` is missing or invalid, it uses this dummy YAML.
     let source = fields.require(
         "source",
         "{postgres: {url: postgres://unset@unset/unset, slot: unset}}",
@@ -42,8 +38,7 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
     )?;
     // Only a Cassandra source has a consumer group.
     let is_cassandra = source.group().is_some();
-    // With Cassandra, the relay's position always survives a restart. With PostgreSQL, it does only if `slot` is set.
-    // `parse_sinks` rejects a broker without such a position, because it would miss the events that are written while the relay is down.
+    // Only a PostgreSQL source without `slot` loses its position in a restart.
     let has_durable_position = source.postgres().is_none_or(|it| it.slot.is_some());
     let sinks = fields.read_or("sinks", "{stdout: {stdout: {}}}", |field| {
         sink::parse_sinks(field, has_durable_position)
@@ -70,7 +65,6 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         grace_period: fields
             .read_or("grace_period", "25s", |field| field.duration_at_least(Duration::ZERO))?,
         http_listen: http.listen,
-        // This is the environment variable `PGOUTBOX_POD_IP`, the address at which other hosts reach the HTTP endpoint.
         pod_ip: http::pod_ip(root)?,
         http_token: http.token,
         http_shows_payloads: http.show_payloads,
@@ -83,7 +77,7 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
         redacted_yaml: String::new(),
         likely_mistakes: Vec::new(),
         source,
-        // A sink has no settings only if `config validate` has continued after an error in it.
+        // A sink has no settings only if an inspection has continued after an error in it.
         sinks: sinks
             .into_iter()
             .map(|(name, sink)| (name, sink.unwrap_or(SinkConfig::Null)))
@@ -92,27 +86,25 @@ pub(super) fn parse_config(root: &Field<'_>) -> Result<Config, ConfigError> {
 
     match &mut config.source {
         SourceConfig::Postgres(source) => {
-            // `max_delay` limits the total time for which an event may wait to be batched, and `batch_delay` is the WAL reader's part of
-            // that wait. With `gather: auto` (`batches_adaptively`), the user has not chosen that part, so it is reduced to fit the total.
+            // With `gather: auto`, the user has not chosen the WAL reader's part of `max_delay`, so
+            // that part is reduced to fit the total.
             if source.batches_adaptively {
                 source.batch_delay = source.batch_delay.min(config.max_delay);
             }
-            // A route that imitates Kafka Connect's converters encodes each column according to its declaration in PostgreSQL's catalog, so
-            // the source must look the declarations up.
+            // A route that imitates Kafka Connect's converters needs each column's declaration.
             source.needs_declarations =
                 config.routes.iter().any(|route| route.message.converters.is_used());
             source.routes = config.routes.as_slice().into();
         }
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => {
-            // A sweep for late rows sends some events again on purpose. If a receiver discards duplicates, those events need an extra
-            // header that distinguishes them from their first delivery.
+            // A sweep's repeats need an extra header if a receiver discards duplicates.
             source.adds_sweep_header = config.sinks.iter().any(|(_, sink)| sink.deduplicates());
         }
     }
 
-    // Shards that share a file listen on consecutive HTTP ports. `replace_port_offset` subtracts one offset from the port of `http.listen`
-    // and adds another. The port was just parsed, so there is nothing to subtract.
+    // Shards that share a file listen on consecutive HTTP ports. The port was just parsed, so it
+    // includes no offset yet.
     let previous_offset = 0;
     config.replace_port_offset(previous_offset, config.source.sharding().port_offset);
     // Remove the alert rules whose metric exists only for the other database.

@@ -1,12 +1,10 @@
 //! Parses `routes`. A route selects events by their columns, and gives them a sink, a destination and a message format.
 //! The router uses the first route that matches an event.
 //!
-//! Many settings are *templates*, such as `outbox.event.${aggregate_type}`, which are filled from the event's row. A
-//! template that the user wrote has its line and column in the file. A built-in one has *no location*, which is `Location::default()`.
-//! For a message's headers and content, having no location also marks a template as optional: the table may lack the columns that it uses.
-//!
-//! A `Field` is one YAML value, and `Fields` are those of a mapping. `read_or` takes a key's default as YAML text, and `need`
-//! fails if its key is missing. `column_template` reads a column's name as the template `${name}`.
+//! A template that the user wrote has its line and column in the file. A built-in one has *no
+//! location*, which is `Location::default()`. For a message's headers and content, having no
+//! location also marks a template as optional: the table may lack the columns that it uses.
+//! `column_template` reads a column's name as the template `${name}`.
 
 use super::addressing::DefaultName;
 use super::amazon;
@@ -24,8 +22,8 @@ use super::{
 };
 use crate::schema::{RecordPart, Subjects};
 
-/// The maximum number of headers in a route. Headers are indexed by a `u8`, which must also cover the two default
-/// headers and about thirty CloudEvents attributes.
+/// The maximum number of headers in a route. Headers are indexed by a `u8`, which must also cover
+/// the default headers and the CloudEvents attributes.
 const MAX_HEADERS: usize = 200;
 
 /// The router indexes routes by a `u16`, and reserves `u16::MAX` for dead letters.
@@ -88,8 +86,8 @@ pub struct RouteConfig {
     pub avro: Vec<AvroConfig>,
     /// The schema against which payloads are validated.
     pub json_schema: Option<JsonSchemaConfig>,
-    /// The column with the application's OpenTelemetry trace context. With `optional: true`, the template's location is cleared, which
-    /// marks it as one whose column the table may lack.
+    /// The column with the application's OpenTelemetry trace context. With `optional: true`, the
+    /// template has no location.
     pub trace_context: Option<TemplateText>,
     /// What to do with an event that the destination rejects.
     pub refused: RejectionPolicy,
@@ -162,8 +160,8 @@ impl RouteConfig {
     /// Returns the roles and columns that a table must have for this route. Each item has the name, the location of the
     /// setting that uses it, and whether its value decides the event's route or destination.
     pub fn required_columns(&self) -> impl Iterator<Item = (&str, Location, bool)> {
-        // `TargetConfig::templates` pairs each template with whether it decides the destination. The flag is cleared for the dead-letter
-        // target, which has no influence on where an event is normally sent.
+        // The dead-letter target has no influence on where an event is normally sent, so its flags
+        // are cleared.
         let dead_letter = self.dead_letter().map(TargetConfig::templates).unwrap_or_default();
         let dead_letter = dead_letter.into_iter().map(|(template, _)| (template, false));
         let conditions = self.matches.iter().filter(|condition| !condition.tests_table_name());
@@ -247,8 +245,6 @@ pub(super) fn parse_routes(
 }
 
 /// Parses the list of routes in file order. A route that follows a catch-all route is unreachable, and is rejected.
-///
-/// `config validate` records an error and continues, to report all errors at once. Every other command fails at the first one.
 fn parse_route_list(
     field: &Field<'_>,
     sinks: &[DeclaredSink],
@@ -297,8 +293,8 @@ fn parse_route(
         (None, [_]) => 0,
         _ => find_sink_index(fields.need("sink")?, sinks)?,
     };
-    // A declared sink is a name and its settings, which are `None` if they are invalid. `config validate` has then already recorded
-    // the sink's error, and continues with a dummy route.
+    // An inspection has already recorded the error of an invalid sink, and continues with a dummy
+    // route.
     let Some((sink_name, Some(sink_config))) = sinks.get(sink) else {
         return Ok(RouteConfig::dropping(matches));
     };

@@ -1,7 +1,5 @@
 //! Parses the test file of `pgoutbox config test`, which `admin::route_test` runs. Each test has a sample row and
 //! expectations about the message that the routes must build from it. docs/testing.md describes the format.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, and `read` parses an optional one.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +13,8 @@ use super::{ConfigError, Location, read_file, text, yaml};
 
 /// The keys that `expect` allows, besides those that name a destination.
 const EXPECT_KEYS: [&str; 6] = ["outcome", "sink", "key", "partition", "headers", "value"];
-/// The valid values of `expect.outcome`. `Field::choice` wants each word paired with a result, which is `()` because none is needed.
+/// The valid values of `expect.outcome`. `Field::choice` pairs each with a result, but none is
+/// needed.
 const OUTCOMES: [(&str, ()); 3] = [("delivered", ()), ("dropped", ()), ("undeliverable", ())];
 
 #[derive(Debug)]
@@ -58,8 +57,8 @@ pub fn load(path: &Path) -> Result<Vec<RouteTest>, ConfigError> {
 }
 
 pub fn parse(text: &str) -> Result<Vec<RouteTest>, ConfigError> {
-    // The YAML parser needs a lookup for environment variables, a function that reads files, and a base directory. All three are
-    // placeholders, because nothing in a test file is expanded.
+    // Nothing in a test file is expanded, so the environment, the file reader and the base
+    // directory are dummies.
     let context = ParseContext::new(&|_| None, &text::read_verbatim, PathBuf::new());
     let root = yaml::parse(text, &context)?;
     let file = root.map_with_keys(&["types", "tests"])?;
@@ -78,7 +77,6 @@ fn parse_test(item: &Field<'_>, file: &Fields<'_>) -> Result<RouteTest, ConfigEr
         location: item.location,
         table: fields.read("table", Field::unexpanded_text)?.map(str::to_owned),
         row: parse_values(fields.need("row")?)?,
-        // The second argument of `read_or` is the default in YAML, here an empty map.
         types: [
             fields.read_or("types", "{}", parse_values)?,
             file.read_or("types", "{}", parse_values)?,

@@ -2,8 +2,6 @@
 //! there, and the relay moves each to the outbox when it is due.
 //!
 //! A schedule table must never be read as an outbox, because its events would be sent early.
-//!
-//! A `Field` is one YAML value. `read` parses an optional key of a map, and `read_or` also takes the key's default as YAML text.
 
 use super::field::Field;
 use super::{ConfigError, TableConfig, TablePattern};

@@ -1,7 +1,5 @@
 //! Parses `routes[].schema`, for payloads that the application has already encoded. The relay looks up the schema's ID
 //! in a registry and prepends it to each payload, in Confluent's wire format.
-//!
-//! A `Field` is one YAML value. Among the entries of a map, `need` returns a required key, and `read` parses an optional one.
 
 use std::sync::Arc;
 

@@ -3,8 +3,6 @@
 //!
 //! With `slot: orders`, shard 2 of 4 has the slot and the publication `orders_2of4`, and adds 2 to the HTTP port. The
 //! module also rejects the settings with which shards would duplicate or reorder events.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, and `read` parses an optional one.
 
 use super::field::{Field, Fields};
 use super::{
@@ -193,7 +191,6 @@ impl Config {
     /// each Cassandra shard is configured separately.
     pub fn selected_shards(&self) -> Vec<Self> {
         match self.postgres() {
-            // `to_generic` converts a `Config<PostgresConfig>` back to the `Config` that can hold either backend.
             Some(config) => config.selected_shards().iter().map(Config::to_generic).collect(),
             None => vec![self.clone()],
         }

@@ -2,10 +2,6 @@
 //!
 //! The methods of [`SinkConfig`] describe how the kinds differ, so that other code need not match on them. The parser
 //! rejects the librdkafka properties that would break the relay's guarantees on delivery and order.
-//!
-//! A [`Field`] is a YAML value with its location. Its methods that *record* an error do so only under `config validate`,
-//! which continues in order to list every mistake. Otherwise they return the error. `read` parses an optional key of a map, and `read_or`
-//! also takes the key's default as YAML text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -105,8 +101,7 @@ impl SinkConfig {
         }
     }
 
-    /// Returns the rules for the sink's destination names, or `None` for RabbitMQ, whose destination is an exchange
-    /// with a routing key.
+    /// Returns the rules for the sink's destination names, or `None` for RabbitMQ.
     pub fn name_rules(&self) -> Option<&'static NameRules> {
         match self {
             Self::Kafka(_) | Self::Stdout | Self::Null => Some(&TOPIC_RULES),
@@ -247,7 +242,8 @@ impl SinkConfig {
     }
 }
 
-/// A sink's name and settings. The settings are `None` if they are invalid and `config validate` has continued.
+/// A sink's name and settings. The settings are `None` if they are invalid and an inspection has
+/// continued.
 pub(super) type DeclaredSink = (String, Option<SinkConfig>);
 
 /// Parses all sinks in file order. `has_durable_position` is false for a PostgreSQL source without `slot`.
@@ -309,7 +305,6 @@ fn parse_kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "merge_requests",
         "producer_expiry",
     ])?;
-    // If `brokers` is missing or invalid, `config validate` continues with the dummy value "unset:9092".
     let brokers = fields.require("brokers", "unset:9092", parse_brokers)?;
     let (mut properties, password_file) =
         fields.read("properties", parse_properties)?.unwrap_or_default();

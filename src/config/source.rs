@@ -97,7 +97,7 @@ impl From<PostgresConfig> for SourceConfig {
 }
 
 impl SizeLimits {
-    /// Reads the limits from a backend's section. The second argument of `read_or` is the default, as YAML.
+    /// Reads the limits from a backend's section.
     pub(super) fn read(source: &Fields<'_>) -> Result<Self, ConfigError> {
         let (window_bytes, window_events) = source.read_or("window", "{}", parse_window)?;
         // PostgreSQL itself cannot store a value above 1 GiB.

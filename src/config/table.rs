@@ -2,9 +2,6 @@
 //!
 //! Names are written as in SQL. A `*` outside of double quotes is a wildcard, which turns the entry into a
 //! [`TablePattern`].
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
-//! also takes the key's default as YAML text.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -165,7 +162,6 @@ pub(super) fn parse_tables(
     let mut tables = Vec::<TableConfig>::new();
     let mut patterns = Vec::new();
     for item in field.list()? {
-        // `config validate` reports all errors at once. For an invalid entry, it records the error and gets `None`.
         let Some((table, has_wildcards)) = item.read_or_record_error(parse_table)? else {
             continue;
         };
@@ -215,7 +211,7 @@ fn parse_table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError
     }
 
     let retention = fields.read("retention", parse_retention)?;
-    // `parse_schedule` returns `None` for `schedule: false`, which means the same as a missing key.
+    // `schedule: false` means the same as a missing key.
     let schedule = fields.read("schedule", |it| parse_schedule(it, &schema, &table))?.flatten();
     let table = TableConfig {
         schema,

@@ -1,12 +1,6 @@
 //! Parses the target of a route and of its `dead_letter` setting.
 //!
-//! A *target* is the set of templates from which the router computes an event's destination and message key.
-//! Its settings depend on the kind of sink, and a setting for another kind is an error.
-//!
-//! A *template* is text with placeholders such as `${aggregate_type}`. Its method `literal` returns the text if it has no placeholder.
-//!
-//! A `Field` is one YAML value. Among the `Fields` of a map, `need` returns a required key, `read` parses an optional one, and `read_or`
-//! also takes the key's default as YAML text.
+//! A target's settings depend on the kind of sink, and a setting for another kind is an error.
 
 use std::sync::Arc;
 
@@ -120,7 +114,7 @@ pub(super) fn parse_target(
             let default_topic = match rules.default {
                 DefaultName::OfSource => default_destination,
                 DefaultName::Template(template) => template,
-                // If the route's own name is invalid, `config validate` continues with this dummy value.
+                // If the route's own name is invalid, an inspection continues with this substitute.
                 DefaultName::Required if fields.get(destination_setting).is_some() => "unset",
                 DefaultName::Required => {
                     return Err(fields.field.invalid(&format!(
@@ -137,7 +131,7 @@ pub(super) fn parse_target(
             };
             Ok(TargetConfig::Topic { topic, key, rules })
         }
-        // The sink is RabbitMQ. `NameRules` describes a destination with a single name, but RabbitMQ has an exchange and a routing key.
+        // The sink is RabbitMQ, which has an exchange and a routing key instead of a single name.
         None => {
             reject_keys_of_other_sinks(
                 fields,
@@ -190,7 +184,7 @@ fn exchange_target(
     exchange: TemplateText,
     routing_key: TemplateText,
 ) -> Result<TargetConfig, ConfigError> {
-    // `check_amqp` fails if a constant name exceeds AMQP's length limit. Its argument is the noun for the error message.
+    // A constant name must not exceed AMQP's length limit.
     exchange.check_amqp("exchange")?;
     routing_key.check_amqp("routing key")?;
     if exchange.parts.is_empty() && routing_key.parts.is_empty() {

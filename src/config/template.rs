@@ -1,7 +1,7 @@
 //! Represents the templates in a configuration, such as `outbox.event.${aggregate_type|lower}`.
 //!
-//! A template consists of literal text and placeholders, which `routing` fills in for each event. This module
-//! parses placeholders, and rejects templates that could never produce a legal Kafka or AMQP name.
+//! This module parses placeholders, and rejects templates that could never produce a legal Kafka or
+//! AMQP name.
 
 use std::sync::Arc;
 

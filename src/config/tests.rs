@@ -715,7 +715,6 @@ fn an_invalid_rabbitmq_sink_or_route_is_rejected_with_its_location() {
     }
 }
 
-/// The setting `gather` is how long the WAL reader pauses to collect events into a batch.
 #[test]
 fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
     // Returns whether the relay chooses the batching delay itself, given these source settings and Kafka properties.

@@ -1,7 +1,6 @@
 //! Parses the `tls` setting of outgoing connections, such as those to sinks and schema registries.
 //!
-//! The setting only names PEM files, which the client reads when it connects. A `Field` is one YAML value. `Fields` are the entries
-//! of a map, and `Fields::field` is that map itself.
+//! The setting only names PEM files, which the client reads when it connects.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! Describes how `run --url` and `tail` read the database. A configuration file cannot set these values.
 
-/// The source of a trial, which is a relay that was started without a configuration file.
+/// How a trial or `tail` reads its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrialSource {
     /// The trial follows `source.postgres.mode` and `source.postgres.slot`, like a configured relay.

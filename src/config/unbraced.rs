@@ -3,8 +3,6 @@
 //! The configuration parser calls this module for each value that it expands, and reports the result as a warning.
 //! Any value can hold a secret, so a warning never quotes the value, except for a column name in a template.
 //! A password can contain `$`, so a `$` in the middle of a word is assumed to be intended.
-//!
-//! A *template* is a value, such as a route's topic, in which `${column}` is filled from each row.
 
 use super::field::Field;
 use super::lint::{is_variable_name, looks_like_column};
@@ -50,7 +48,6 @@ pub(super) fn find_in_template(field: &Field<'_>) -> Option<LikelyMistake> {
     let names = dollar_names(&written);
     let if_literal = Some("write `$$` for a literal `$`".to_owned());
 
-    // A name looks like a column if it is a default column, or ends in `_id`, `_key` or `_type`.
     if let Some(DollarName { name, .. }) = names.iter().find(|it| looks_like_column(it.name)) {
         let message = format!(
             "`{}` has `{name}` as literal text, because a placeholder needs both `$` and braces",

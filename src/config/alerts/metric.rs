@@ -33,7 +33,7 @@ pub enum AlertMetric {
     SlotLagSeconds,
     /// How far a relay that reads Cassandra is behind, not counting the `delay` for which it deliberately leaves new rows unread.
     LagSeconds,
-    /// The number of buckets (partitions of a Cassandra outbox) that have rows but that the relay does not read.
+    /// The number of Cassandra buckets that have rows, but that the relay does not read.
     UnreadBuckets,
     /// The number of unprocessed rows, in polling mode.
     UnsentEvents,
@@ -63,9 +63,9 @@ pub enum AlertMetric {
     SinksBlocked,
     /// The number of deliveries that failed within the last minute.
     FailuresPerMinute,
-    /// The number of Kafka topics whose partition count changed within the last ten minutes.
+    /// The number of Kafka topics whose partition count changed recently.
     PartitionsChanged,
-    /// The number of Kafka topics that were recreated or truncated within the last hour.
+    /// The number of Kafka topics that were recreated or truncated recently.
     TopicsRecreated,
     /// The number of outbox tables that are partitioned by day and have no partition for tomorrow.
     MissingPartitions,

@@ -3,8 +3,6 @@
 //!
 //! Only the scheme, host and port of an address are ever shown: user, password, path and query may each
 //! be a secret.
-//!
-//! A [`Field`] is one YAML value with its location. [`Fields`] has the entries of a YAML map, and its `field` is the map itself.
 
 use hyper::Uri;
 
@@ -16,7 +14,7 @@ use crate::config::{ConfigError, Secret, TlsFiles, percent_decode};
 #[derive(Clone, Debug)]
 pub struct ReceiverConfig {
     pub kind: ReceiverKind,
-    /// The full URL, such as `http://host:port/path`, without the user and password.
+    /// The URL without the user and password.
     pub url: Secret,
     /// The part of the URL that is safe to show: `http://host:port`.
     pub address: String,

@@ -1,9 +1,4 @@
 //! Defines the default alert rules, and parses `alerts.rules`, whose entries override or disable them, or add new ones.
-//!
-//! A rule fires while its metric is beyond its *threshold*, on the side that its *bound* gives: above or below. The
-//! alert resolves once the metric has returned to the *clear threshold*, which is `clear` in the file.
-//!
-//! A [`Field`] is one YAML value, and [`Fields`] has the entries of a YAML map. `read_or` takes a key, its default as YAML, and a parser.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -146,7 +141,6 @@ pub(super) fn parse_rules(
             let metric = find_metric(metric_name, field)?;
             parse_rule(metric, field, &defaults)
         })?;
-        // `parsed` is `None` for an invalid rule during `config validate`, which collects all errors instead of stopping at the first.
         let Some((configured, enabled)) = parsed else { continue };
 
         let name = configured.name.clone();
@@ -284,14 +278,13 @@ fn parse_thresholds(
 /// Parses a threshold that is written in the metric's unit.
 fn parse_threshold(metric: M, field: &Field<'_>) -> Result<f64, ConfigError> {
     match metric.unit() {
-        // The upper limit is one exbibyte.
         Unit::Bytes => field.bytes_between(0, EIB).map(|size| size as f64),
         Unit::Seconds => {
             field.duration_at_least(Duration::ZERO).map(|duration| duration.as_secs_f64())
         }
         Unit::Flag => field.choice(&[("0", 0.0), ("1", 1.0)]),
         Unit::WalStatus => {
-            // A status is compared by its index, from the best to the worst.
+            // A status is compared by its index.
             let [reserved, extended, unreserved, lost] = WAL_STATUSES;
             field.choice(&[(reserved, 0.0), (extended, 1.0), (unreserved, 2.0), (lost, 3.0)])
         }

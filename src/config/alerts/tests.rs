@@ -38,7 +38,7 @@ fn find_rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
 #[test]
 fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     let alerts = parse("  {}").unwrap();
-    // Of the 44 default rules, two apply only to Cassandra.
+    // Two of the default rules apply only to Cassandra.
     assert_eq!(alerts.rules.len(), 42);
     assert!(alerts.receivers.is_empty());
     let lag = find_rule(&alerts, "PgoutboxSlotLagSeconds");

@@ -6,7 +6,7 @@ use crate::config::field::Fields;
 use crate::config::{AmazonConfig, BodyEncoding, CloudEventsMode, ConfigError, RouteConfig};
 use crate::schema::RecordPart;
 
-/// Checks `route`, which was parsed from `fields`.
+/// Checks `route`, which was parsed from `fields`, against the limits of its `sink`.
 pub(in crate::config) fn check_route(
     fields: &Fields<'_>,
     route: &RouteConfig,
@@ -51,7 +51,7 @@ fn fixed_header_count(route: &RouteConfig) -> usize {
     let mut count = route.headers.len();
     if let Some(cloudevents) = &route.message.cloudevents {
         count += match cloudevents.mode {
-            // `attributes` lacks the time and the content type.
+            // The two further headers are the time and the content type, which `attributes` lacks.
             CloudEventsMode::Headers(_) => cloudevents.attributes.len() + 2,
             // Only the content type is a header.
             CloudEventsMode::Value => 1,
@@ -77,7 +77,8 @@ fn describe_headers(route: &RouteConfig) -> String {
     names.join(", ")
 }
 
-/// Every trace context has `traceparent`, whereas `tracestate` and `baggage` depend on the row.
+/// Whether the route's trace context adds a `traceparent` header. Its other headers, `tracestate`
+/// and `baggage`, depend on the row and are not counted.
 fn adds_traceparent(route: &RouteConfig) -> bool {
     route.trace_context.is_some() && route.headers.iter().all(|(name, _)| name != "traceparent")
 }

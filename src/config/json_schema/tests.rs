@@ -101,7 +101,6 @@ fn the_schema_has_the_parsers_keys_and_choices() {
     let schema: Value = serde_json::from_str(JSON_SCHEMA).unwrap();
     let mut parsed_maps = BTreeSet::new();
     for sample in read_files(SAMPLES_DIR, "yaml") {
-        // No environment variable is set, and referenced files are read relative to the working directory.
         let context = ParseContext::new(&|_| None, &text::read_verbatim, PathBuf::new());
         let file = yaml::parse(&sample, &context).unwrap();
         root::parse_config(&file).unwrap();

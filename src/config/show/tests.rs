@@ -1,6 +1,7 @@
 //! Tests that the output of `config show` includes the defaults, can be parsed again, and reveals no secret.
 //!
-//! Every secret in these tests is `hush`, so that a leak is easy to detect. `Config::redacted_yaml` is the text that the command prints.
+//! Every secret in these tests is `hush`, so that a leak is easy to detect. The command prints
+//! `Config::redacted_yaml`.
 
 use serde_json::Value;
 
@@ -86,8 +87,7 @@ fn the_documented_defaults_match_the_parser() {
         }
     }
 
-    // The configuration has every kind of sink and route, so that all their defaults appear. `config_text` starts a file with a
-    // minimal `source.postgres`, adds its first argument to that section, and appends its second. `SLOT_LINE` sets `slot`.
+    // The configuration has every kind of sink and route, so that all their defaults appear.
     let text = config_text(
         &format!("{SLOT_LINE}    messages: [{{prefix: a}}]\n"),
         "sinks: {a: {kafka: {brokers: h:1}}, b: {rabbitmq: {url: amqp://h}}, \
