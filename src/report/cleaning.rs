@@ -3,8 +3,8 @@
 
 use serde::Serialize;
 
-/// The result of a retention pass over one PostgreSQL table. A Cassandra outbox table groups its rows by a topic column, and
-/// gets one report for each topic.
+/// The result of a retention pass over one PostgreSQL table. A Cassandra outbox gets one report for
+/// each topic.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CleaningReport {
     /// The table's name, or `topic NAME` for Cassandra.
@@ -16,13 +16,13 @@ pub struct CleaningReport {
     /// The number of expired rows that remain because they are not known to be processed, or because their deletion failed.
     /// A row is *expired* once it is past its retention period.
     pub overdue: u64,
-    /// The expired rows that were kept, grouped by the reason.
+    /// The expired rows that were kept, with one entry for each reason.
     pub held_back: Vec<HeldBack>,
     /// The names, quoted for SQL, of the expired partitions that could not be dropped because another SQL session uses them.
     pub in_use: Vec<String>,
 }
 
-/// A group of rows that are past their retention period, but must be kept for the same reason.
+/// Expired rows that must be kept for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HeldBack {
     /// What prevents the deletion, as a noun phrase for the operator. For example, it names a relay that is behind.
@@ -44,8 +44,8 @@ pub enum HoldReason {
     Parked,
     /// A resend has started on their table. It may need the rows, because it must send each key up to its newest event.
     Resend,
-    /// The configuration names two values of the status column: `unsent` for a new row, and `sent` for a delivered one. The application
-    /// has at some time given these rows a third value, such as `draft`, so they are not known to have been delivered.
+    /// The application has at some time given these rows a status other than the configured
+    /// `unsent` and `sent`, such as `draft`, so they are not known to have been delivered.
     OtherStatus,
     /// The table also holds a framework's own work, and these rows are not finished.
     UnfinishedWork,

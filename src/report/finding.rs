@@ -120,8 +120,7 @@ impl Finding {
         self
     }
 
-    /// Sets the failure class of an error. The default is [`FailureClass::Fixable`], which means that an operator must correct
-    /// something outside the relay, such as a grant.
+    /// Sets the failure class of an error. The default is [`FailureClass::Fixable`].
     #[must_use]
     pub fn class(mut self, class: FailureClass) -> Self {
         self.class = class;
@@ -291,7 +290,6 @@ mod tests {
     #[test]
     fn a_quoted_argument_is_not_split_across_lines() {
         for id in ["a\"; b", "it's; b"] {
-            // `shell::command` joins the words, and quotes the ID for a shell.
             let fix = format!(
                 "`{}`",
                 crate::primitives::shell::command(["pgoutbox", "parked", "show", id])

@@ -14,9 +14,9 @@ pub struct LagReport {
     pub looked_at: Option<Timestamp>,
     /// The error message if the latest sample failed. The other fields then keep their values from `looked_at`.
     pub failure: Option<String>,
-    /// The relay's lag, if it is known. With PostgreSQL, it is the age of the oldest unconfirmed WAL or unprocessed row. With
-    /// Cassandra, which is read in time order, it is how far the relay is behind the present. That excludes the setting `delay`,
-    /// which is the age that a row must reach before the relay reads it.
+    /// The relay's lag, if it is known. With PostgreSQL, it is the age of the oldest unconfirmed
+    /// WAL or unprocessed row. With Cassandra, which is read in time order, it is how far the relay
+    /// is behind the present. That excludes the configured `delay`.
     pub lag_seconds: Option<f64>,
     /// The rows that the relay has missed. It is set only with Cassandra, once the first search for such rows has run.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -25,8 +25,8 @@ pub struct LagReport {
 
 /// The result of the Cassandra backend's audit, which searches for rows that the relay will never read.
 ///
-/// The relay reads only the *buckets*, or partitions of the outbox table, in which its configuration expects rows. It misses
-/// a row that an application writes to any other bucket.
+/// The relay reads only the buckets in which its configuration expects rows. It misses a row that
+/// an application writes to any other bucket.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct UnreadStatus {
@@ -43,7 +43,6 @@ impl UnreadStatus {
     pub fn problem(&self) -> Option<Advice> {
         let buckets = counted(self.buckets, "bucket");
         let example = self.example.as_ref()?;
-        // `AUDIT` is displayed as the command line of `pgoutbox audit`.
         let fix = format!(
             "correct the writers or the configuration; `{AUDIT}` lists the rows, and `{AUDIT} --resend` delivers them"
         );

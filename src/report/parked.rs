@@ -13,8 +13,7 @@ use crate::relay::parked::{ParkedState, may_skip};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedEventSummary {
     pub id: String,
-    /// Whether the event awaits a retry, is a dead letter, or was skipped. It can also be halting the relay, if its route is
-    /// configured to halt on a rejection.
+    /// Whether the event awaits a retry, is halted, is a dead letter, or was skipped.
     pub fate: ParkedState,
     /// The sink's name, or `None` if the event has no route.
     pub sink: Option<String>,

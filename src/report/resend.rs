@@ -1,8 +1,8 @@
 //! Describes the progress of a resend. The relay stores it, so that the resend can continue after a restart, and
 //! `pgoutbox resend` shows it.
 //!
-//! A resend takes the tables in the order of their names, and a table's ordering keys in the order of their hashes. It sends
-//! each key's rows from oldest to newest. A key that it abandons midway is *incomplete*: consumers have received an old event last.
+//! A resend takes the tables in the order of their names, and a table's ordering keys in the order
+//! of their hashes. It sends each key's rows from oldest to newest.
 
 use serde::{Deserialize, Serialize};
 
