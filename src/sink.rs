@@ -15,6 +15,10 @@
 //! them. In a *test start*, a sink connects and checks its settings, but creates and sends nothing.
 //! Names such as [`ProbeDetails`] call that a probe.
 //!
+//! In a [*reset*](Report::Reset), a sink gives up its deliveries in flight, and the relay enqueues
+//! them again. The reset names a [`Pace`], which limits the events in flight per lane: one until
+//! the lane's first acknowledgement (`SlowStart`), or always one (`OneByOne`).
+//!
 //! The submodules are:
 //!
 //! - `kafka`, `rabbitmq`, `http`, `nats` and `stdout`, which each implement a sink;

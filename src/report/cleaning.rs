@@ -47,7 +47,8 @@ pub enum HoldReason {
     /// The application has at some time given these rows a status other than the configured
     /// `unsent` and `sent`, such as `draft`, so they are not known to have been delivered.
     OtherStatus,
-    /// The table also holds a framework's own work, and these rows are not finished.
+    /// The table belongs to an application framework, such as Spring Modulith or MassTransit, which
+    /// has yet to act on these rows itself.
     UnfinishedWork,
     /// The rows count as processed, but have no receipt.
     MissingReceipt,

@@ -85,7 +85,8 @@ impl RoutingError {
     /// are only used in the message.
     ///
     /// The failure is poison, except where the event itself may be valid: a column is missing, no
-    /// schema version is loaded, or the validator gave up. Those failures are fixable.
+    /// schema version is loaded, the schema requires encryption, or the validator gave up. Those
+    /// failures are [fixable](FailureClass::Fixable).
     pub(super) fn to_code_and_failure(
         &self,
         shape: &Shape,
@@ -207,7 +208,8 @@ fn schema_failure(
             };
             ("schema_violation", Failure::new(FailureClass::Poison, message).fix(fix))
         }
-        // This failure is fixable, so no policy drops the event or makes it a dead letter.
+        // The schema requires encryption, which the relay cannot perform. The event is not at
+        // fault, so the failure is fixable, and no policy drops it or makes it a dead letter.
         RejectionCause::EncryptionRule(failure) => ("encryption_rule", failure.clone()),
         // No version of the schema is loaded, so the event was never checked and may be valid. It must not count as poison,
         // because the relay can be configured to drop poison events or to make them dead letters.

@@ -138,6 +138,7 @@ impl Router {
             });
         }
 
+        // While a migration replaces a key column, the application may still fill only the old one.
         let event = event.with_former_key().unwrap_or(event);
         let mut plan = self.plans.get_or_bind(&event.shape, &self.routes, &self.source);
         let name_cache = &mut self.name_cache;
@@ -221,7 +222,9 @@ impl Router {
                     original.destination.name().into(),
                 ),
             },
-            // The subject is held, unchecked or not loaded. The dead letter can be built once a refresh has changed that.
+            // The event's subject in the schema registry has no usable version: none is loaded, or
+            // its encryption rules forbid sending or are not checked yet. The dead letter can be
+            // built once a refresh from the registry has changed that.
             Routed::Undeliverable(failed)
                 if failed.provisional.is_some()
                     && failed.reason.class() != FailureClass::Poison =>
@@ -391,8 +394,8 @@ fn route_row(
     on_unmatched: OnUnmatched,
     name_cache: &mut NameCache,
 ) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, RoutingError> {
-    // Check for a defect before matching, or a malformed row could be dropped merely because a
-    // value that a condition needs is unreadable.
+    // A source can report a malformed row in `defect_column`. Check it before matching, or such a
+    // row could be dropped merely because a value that a condition needs is unreadable.
     if let Some(defect_column) = plan.defect_column {
         row.check_defect(defect_column)?;
     }

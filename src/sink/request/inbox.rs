@@ -1,6 +1,6 @@
 //! Queues events between the relay and the driver task of a request sink.
 //!
-//! The inbox is open while the driver has a connection. Closing it reports a reset.
+//! The inbox is open while the driver has a connection. Closing it reports a [`Report::Reset`].
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,8 @@ pub(super) struct RequestInbox {
     pub capacity: usize,
     /// The most events in one request.
     pub batch_size: usize,
-    /// How often `pgoutbox recover` has requested each table's processed rows again.
+    /// How often `pgoutbox recover` has requested each table's processed rows again. The driver can
+    /// append this count to deduplication IDs, so that the receiver does not discard those rows.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }

@@ -178,6 +178,7 @@ impl Comparison {
                 table_oid: table.oid,
                 table: table.name.to_string(),
                 id: self.ids.get(id_range).unwrap_or_default().to_owned(),
+                // This reveals a later migration of the ID column, which may outdate `id`.
                 id_column: table.id_signature(),
                 created_at,
                 found_at,

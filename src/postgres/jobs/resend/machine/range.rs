@@ -71,6 +71,7 @@ impl JobRange {
             is_lagging: origin == JobOrigin::Inherited,
             ..ResendLayout::default()
         });
+        // The stored key can be a sentinel for "before the first key", which decodes to `None`.
         let last_begun_key =
             job.progress.started.as_ref().and_then(|(_table_name, key)| decode_last_key(*key));
         Self {
