@@ -74,11 +74,11 @@ impl Teardown {
                 }
             }
 
-            // Count the parked events and dead letters. A stored event's `fate` is its state.
+            // Count the parked events and dead letters.
             let records = ParkedIndex::read(&relay, &self.config.event_table).await?.records;
             let undelivered = records
                 .values()
-                .filter(|record| matches!(record.fate, ParkedState::Parked | ParkedState::Dead));
+                .filter(|record| matches!(record.state, ParkedState::Parked | ParkedState::Dead));
             parked += undelivered.count() as u64;
             let shard = Shard { index, count: self.group.shards };
             late += self.count_late_rows(&outbox, &relay, shard, &row.progress).await?;

@@ -421,8 +421,8 @@ fn print_events(events: &[ParkedEventSummary], json: bool) -> Result<(), Failure
             print(&json_line(event))
         } else {
             let mut lines = list_entry_lines(event, has_several_tables);
-            // `fate` is the event's state. A skipped event needs no fix.
-            let is_unresolved = event.fate != ParkedState::Skipped;
+            // A skipped event needs no fix.
+            let is_unresolved = event.state != ParkedState::Skipped;
             if let Some(fix) = &event.fix
                 && is_unresolved
                 && printed_fixes.insert(fix)

@@ -14,7 +14,8 @@ use crate::relay::parked::{ParkedState, may_skip};
 pub struct ParkedEventSummary {
     pub id: String,
     /// Whether the event awaits a retry, is halted, is a dead letter, or was skipped.
-    pub fate: ParkedState,
+    #[serde(rename = "fate")]
+    pub state: ParkedState,
     /// The sink's name, or `None` if the event has no route.
     pub sink: Option<String>,
     pub destination: String,

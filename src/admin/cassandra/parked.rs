@@ -71,7 +71,7 @@ impl ParkedEvents {
         limit: usize,
     ) -> Vec<ParkedEventSummary> {
         let found = self.index.selected(filter).filter(|(place, record)| {
-            after.is_none_or(|after| *place > after) && states.contains(&record.fate)
+            after.is_none_or(|after| *place > after) && states.contains(&record.state)
         });
         found.take(limit).map(|found| self.summarize(found)).collect()
     }
@@ -99,7 +99,7 @@ impl ParkedEvents {
         let skip = record.skip.as_ref();
         ParkedEventSummary {
             id: record.id.clone(),
-            fate: record.fate,
+            state: record.state,
             sink: record.sink.clone(),
             destination: record.destination.clone(),
             key: record.key_text(),

@@ -94,7 +94,8 @@ impl GroupResends {
             let index = ParkedIndex::read(&state_partition, &outbox.config.event_table).await?;
             let (keyspace, table) = index.table();
             // The index also has events in other states, such as dead letters.
-            let parked = index.records.values().filter(|record| record.fate == ParkedState::Parked);
+            let parked =
+                index.records.values().filter(|record| record.state == ParkedState::Parked);
             for key in parked.filter_map(ParkedRecord::key) {
                 forecast.omit_parked_key(ordering_hash(&keyspace, &table, &key));
             }

@@ -121,7 +121,7 @@ impl TracedEvent {
         };
 
         // A halted event is reported as parked.
-        match (parked.fate, &event.behind) {
+        match (parked.state, &event.behind) {
             (ParkedState::Skipped, _) => event.with_state(EventState::Skipped, "skipped"),
             (ParkedState::Dead, _) => {
                 event.with_state(EventState::DeadLettered, "dead-lettered in `pgoutbox.parked`")

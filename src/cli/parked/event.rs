@@ -1,6 +1,6 @@
 //! Formats a parked event as labeled lines, briefly for `parked list` and in full for `parked show`.
 //!
-//! A [`ParkedEventSummary`] has an event's metadata, in which `fate` is its state. A [`ParkedRow`] has that summary in its field
+//! A [`ParkedEventSummary`] has an event's metadata. A [`ParkedRow`] has that summary in its field
 //! `line`, and adds the columns of the event's row.
 
 use crate::cli::screen::{StatusLine, Tone};
@@ -89,7 +89,7 @@ fn state_lines(event: &ParkedEventSummary) -> Vec<StatusLine> {
         lines.push(StatusLine::new("tried", format!("{times} since {first}")));
     }
 
-    let (label, text, tone) = match event.fate {
+    let (label, text, tone) = match event.state {
         // The reason already explains why this event is parked.
         ParkedState::Parked if reason.is_some() => return lines,
         ParkedState::Parked => (
@@ -138,7 +138,7 @@ fn suggested_commands(event: &ParkedEventSummary) -> Vec<(&'static str, String)>
     let selection = ["--table", &table, "--id", &event.id];
     let retry = PARKED_RETRY.with_args(selection);
     let skip = PARKED_SKIP.with_args(selection) + " --reason 'WHY'";
-    match event.fate {
+    match event.state {
         // Skipping helps only if the event itself is the problem, rather than its destination or an earlier event.
         ParkedState::Parked | ParkedState::Halted if !event.may_be_skipped() => {
             vec![("to retry it now:", retry)]
@@ -161,7 +161,7 @@ mod tests {
         let at = |seconds: i64| Timestamp::from_micros((1_767_323_045 + seconds) * 1_000_000);
         ParkedEventSummary {
             id: "5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21".to_owned(),
-            fate: ParkedState::Parked,
+            state: ParkedState::Parked,
             sink: Some("events".to_owned()),
             destination: "refund".to_owned(),
             key: Some("ord-17".to_owned()),
@@ -219,7 +219,7 @@ mod tests {
         ");
 
         let skipped = ParkedEventSummary {
-            fate: ParkedState::Skipped,
+            state: ParkedState::Skipped,
             skipped_by: Some("ann".to_owned()),
             skipped_at: Some(rejected_event().parked_at),
             skip_reason: Some("test order".to_owned()),

@@ -1,7 +1,7 @@
 //! Formats the summary that `parked list` prints on a terminal: the total, a table with one row per blocked ordering key,
 //! and then each cause with its fix.
 //!
-//! A [`ParkedEventSummary`] is one parked event, and its `fate` is its state. A key's *cause* is the error code of its first event.
+//! A [`ParkedEventSummary`] is one parked event. A key's *cause* is the error code of its first event.
 
 use std::collections::{HashMap, HashSet};
 
@@ -40,7 +40,7 @@ impl BlockedKeys {
 
     /// Counts an event under its key. Events must be added oldest first.
     pub(super) fn add(&mut self, event: ParkedEventSummary) {
-        let group = (queue_identity(&event), event.fate == ParkedState::Dead);
+        let group = (queue_identity(&event), event.state == ParkedState::Dead);
         // A new group gets the index just past the end of `keys`, so the lookup below misses and the group is appended there.
         let position = *self.index.entry(group).or_insert(self.keys.len());
         match self.keys.get_mut(position) {
@@ -94,7 +94,7 @@ fn cause_label(event: &ParkedEventSummary) -> &str {
 
 /// Returns the cells under [`HEADER`] for a key, given its first event and its number of events.
 fn row_cells(first: &ParkedEventSummary, events: u64, now: Timestamp) -> [String; 5] {
-    let state = match first.fate {
+    let state = match first.state {
         ParkedState::Halted => " (halted)",
         ParkedState::Dead => " (dead)",
         ParkedState::Parked | ParkedState::Skipped => "",

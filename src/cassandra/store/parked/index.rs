@@ -1,8 +1,8 @@
 //! Keeps the metadata of a relay's parked events in memory, and loads their column values from Cassandra on demand.
 //!
 //! The store's worker and the commands use this index. Only the active instance writes parked events, so its copy stays
-//! current. A *queue* is the events of one ordering key and sink, in order. A record's `fate` is its [`ParkedState`], such
-//! as parked or skipped, and its `refusal` is the history of its failed deliveries.
+//! current. A *queue* is the events of one ordering key and sink, in order. A record's
+//! `refusal` is the history of its failed deliveries.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -86,7 +86,7 @@ impl ParkedIndex {
     pub fn content(&self, start: Position) -> StoreContent {
         let mut content = StoreContent::default();
         let (schema, table) = self.table();
-        for queue in self.queues(|record| record.fate == ParkedState::Parked) {
+        for queue in self.queues(|record| record.state == ParkedState::Parked) {
             let Some(&(first, record)) = queue.first() else { continue };
             content.queues.push(ParkedQueueSummary {
                 sink: record.sink.clone(),
@@ -102,9 +102,9 @@ impl ParkedIndex {
         }
 
         // A halted event does not count as stored. It is still unsettled, and its record is only a copy for commands to show.
-        for (place, record) in self.iter().filter(|(_, record)| record.fate != ParkedState::Halted)
+        for (place, record) in self.iter().filter(|(_, record)| record.state != ParkedState::Halted)
         {
-            if record.fate != ParkedState::Skipped {
+            if record.state != ParkedState::Skipped {
                 content.totals.events += 1;
                 content.totals.bytes += record.bytes;
             }
@@ -122,7 +122,7 @@ impl ParkedIndex {
         let queue = self.records.get(&first).map(|head| head.queue_id(first));
         let later = self.records.range(first..).map(|(place, record)| (*place, record));
         later.filter(move |(place, record)| {
-            record.fate == ParkedState::Parked && Some(record.queue_id(*place)) == queue
+            record.state == ParkedState::Parked && Some(record.queue_id(*place)) == queue
         })
     }
 

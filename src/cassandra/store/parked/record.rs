@@ -1,7 +1,7 @@
 //! Converts a parked event to and from its row in `pgoutbox_state`.
 //!
 //! The row's name encodes the event's place. Its JSON document is a [`ParkedRecord`], and its *body* holds the column values
-//! of the outbox row. Records persist across releases, so their field names must not change.
+//! of the outbox row. Records persist across releases, so their serialized names must not change.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ use crate::relay::parked::{
 pub struct ParkedRecord {
     pub id: String,
     /// Whether the event is parked, halted, dead or skipped.
-    pub fate: ParkedState,
+    #[serde(rename = "fate")]
+    pub state: ParkedState,
     /// The sink's name, or `None` for an event without a route.
     pub sink: Option<String>,
     pub destination: String,
@@ -84,7 +85,7 @@ impl ParkedRecord {
 
         let mut record = Self {
             id: parked.id.clone(),
-            fate: parked.state,
+            state: parked.state,
             sink: None,
             destination: String::new(),
             key: None,
@@ -146,7 +147,7 @@ impl ParkedRecord {
             destination: self.destination.clone(),
             key: self.key(),
             refusal: self.refusal(),
-            state: self.fate,
+            state: self.state,
         })
     }
 
@@ -247,7 +248,7 @@ impl ParkedRecord {
 
     /// Returns whether the event still awaits delivery, unlike a skipped event or a dead letter.
     pub fn is_waiting(&self) -> bool {
-        matches!(self.fate, ParkedState::Parked | ParkedState::Halted)
+        matches!(self.state, ParkedState::Parked | ParkedState::Halted)
     }
 
     /// Returns a value that is equal for the events of one queue, which share a sink and an ordering key. An event without

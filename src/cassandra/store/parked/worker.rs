@@ -3,8 +3,8 @@
 //! Every write is a conditional batch under the *lease*, so it fails once another instance has taken over. Such a write is
 //! as durable as the stored progress, so no answer needs a barrier.
 //!
-//! A *queue* is the events of one ordering key and sink. A record's `fate` is its [`ParkedState`], and it is *waiting* if
-//! that is parked or halted. The source reads rows in numbered *pages*, and a place's `commit_lsn` is its page number.
+//! A *queue* is the events of one ordering key and sink. A record is *waiting* if
+//! it is parked or halted. The source reads rows in numbered *pages*, and a place's `commit_lsn` is its page number.
 //! A `ParkedPage` is unrelated to those: it has consecutive events of one queue. A `Refusal` records why an event was rejected.
 
 use std::collections::{BTreeSet, HashSet};
@@ -82,7 +82,7 @@ impl ParkedStore {
         let index = ParkedIndex::read(&state_partition, table).await?;
         let mut store =
             Self { lease: Arc::clone(lease), index, abandoned: AbandonedRows::default() };
-        store.remove_where(|_, record| record.fate == ParkedState::Halted).await?;
+        store.remove_where(|_, record| record.state == ParkedState::Halted).await?;
         Ok(store)
     }
 
@@ -209,14 +209,14 @@ impl ParkedStore {
             // - A parked record takes the event's state only if that is dead or skipped.
             // - A dead or skipped record keeps its state.
             let updated = self.prepare_update(event.place, |record| {
-                if record.fate == ParkedState::Halted {
+                if record.state == ParkedState::Halted {
                     record.assign(Assignment::of(event));
                 }
                 if let (ParkedState::Halted, _)
                 | (ParkedState::Parked, ParkedState::Dead | ParkedState::Skipped) =
-                    (record.fate, event.state)
+                    (record.state, event.state)
                 {
-                    record.fate = event.state;
+                    record.state = event.state;
                 }
                 if let Some(refusal) = &event.refusal {
                     record.record_rejection(refusal);
@@ -296,7 +296,7 @@ impl ParkedStore {
 
         let new_state = if skip.is_some() { ParkedState::Skipped } else { ParkedState::Parked };
         let needs_update = |record: &ParkedRecord| match new_state {
-            ParkedState::Skipped => record.fate != new_state,
+            ParkedState::Skipped => record.state != new_state,
             // A retry parks skipped events and dead letters again, but only if it names their IDs.
             _ => !record.is_waiting() && !filter.ids.is_empty(),
         };
@@ -308,7 +308,7 @@ impl ParkedStore {
             .collect();
         let change = |place: &Place| {
             self.prepare_update(*place, |record| {
-                record.fate = new_state;
+                record.state = new_state;
                 record.skip = skip.clone();
             })
         };
@@ -356,7 +356,7 @@ impl ParkedStore {
         }
         self.prepare_update(place, |record| {
             record.record_rejection(refusal);
-            record.fate = new_state.unwrap_or(record.fate);
+            record.state = new_state.unwrap_or(record.state);
         })
     }
 

@@ -346,7 +346,7 @@ pub(super) fn decode_event(stored: &StoredEvent<'_>, shape: Arc<Shape>) -> Parke
         destination: unescape_string(&stored.destination),
         key: unescape_key(stored.key.as_deref()),
         refusal: stored.refusal.to_refusal(),
-        state: stored.fate,
+        state: stored.state,
     }
 }
 

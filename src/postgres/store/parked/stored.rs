@@ -75,7 +75,8 @@ pub(super) struct StoredEvent<'a> {
     pub(super) ordinal: u32,
     pub(super) id: Cow<'a, str>,
     /// Whether the event is parked, halted, a dead letter or skipped.
-    pub(super) fate: ParkedState,
+    #[serde(rename = "fate")]
+    pub(super) state: ParkedState,
     /// This is `None` if the event has no route.
     pub(super) sink: Option<Cow<'a, str>>,
     pub(super) destination: Cow<'a, str>,
@@ -145,7 +146,7 @@ impl<'a> StoredEvent<'a> {
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
             id: encoding.escape(parked.id.as_bytes()),
-            fate: parked.state,
+            state: parked.state,
             sink: parked.sink.as_ref().map(|sink| encoding.escape(sink.as_bytes())),
             destination: encoding.escape(parked.destination.as_bytes()),
             key,

@@ -57,7 +57,7 @@ impl<'a> StoredEvent<'a> {
             // This is the event's number within its transaction.
             ordinal: columns.read::<i64>("ordinal")?.try_into()?,
             id: Cow::Borrowed(columns.read("id")?),
-            fate: ParkedState::deserialize(StrDeserializer::<VariantError>::new(
+            state: ParkedState::deserialize(StrDeserializer::<VariantError>::new(
                 columns.read("fate")?,
             ))?,
             sink: nullable_cow(columns.read("sink")?),
