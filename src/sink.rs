@@ -13,7 +13,6 @@
 //!
 //! To *withdraw* deliveries is to take them back from the sink, so that the relay can park or skip
 //! them. In a *test start*, a sink connects and checks its settings, but creates and sends nothing.
-//! Names such as [`ProbeDetails`] call that a probe.
 //!
 //! In a [*reset*](Report::Reset), a sink gives up its deliveries in flight, and the relay enqueues
 //! them again. The reset names a [`Pace`], which limits the events in flight per lane: one until
@@ -178,7 +177,7 @@ pub type Sink = Box<dyn SinkClient>;
 
 /// What a sink has learned in a test start. `pgoutbox check` prints it.
 #[derive(Clone, Debug, Default)]
-pub struct ProbeDetails {
+pub struct TestStartDetails {
     /// Descriptions of the missing broker objects that `pgoutbox run` would create.
     pub missing: Vec<String>,
     /// The largest message body that the broker accepts, if that limit is the same for all destinations.
@@ -280,8 +279,8 @@ pub trait SinkClient: Debug + Send + Sync {
     /// nothing until the broker answers again, when it reports [`Report::Room`]. A sink that holds no deliveries does nothing.
     fn withdraw_all(&mut self) {}
 
-    fn probe_details(&self) -> ProbeDetails {
-        ProbeDetails::default()
+    fn test_start_details(&self) -> TestStartDetails {
+        TestStartDetails::default()
     }
 
     /// Keeps sending the enqueued events for at most `grace`, and closes the sink. The broker may or may not have the

@@ -556,7 +556,7 @@ impl<'a> Core<'a> {
                 return !sink.is_drained() || (parks_paused_events && sink.unsettled_count() > 0);
             }
             sink.unsettled_count() > 0
-                && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
+                && (self.cx.shutdown.is_stopping() || !sink.has_only_test_events())
         };
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading

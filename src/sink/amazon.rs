@@ -35,7 +35,7 @@ use self::client::{AmazonClient, DEFAULT_TOPIC_LIMIT_BYTES, SendResult};
 use self::error::ErrorCause;
 use self::message::Message;
 use super::request::{BatchEntry, Connection, Connector, Reply, RequestSink, SinkContext};
-use super::{Mailbox, ProbeDetails};
+use super::{Mailbox, TestStartDetails};
 use crate::config::{AmazonConfig, BodyEncoding};
 use crate::net::aws::CredentialCache;
 use crate::primitives::failure::{Failure, FailureScope};
@@ -98,7 +98,7 @@ impl Connector for AmazonConnector {
         let client = AmazonClient::connect(&self.config, &self.credentials).await?;
         let details = match &self.probed_destinations {
             Some(names) => check::inspect(&client, names, &self.mailbox).await?,
-            None => ProbeDetails::default(),
+            None => TestStartDetails::default(),
         };
         Ok(AmazonConnection { client, details })
     }
@@ -106,7 +106,7 @@ impl Connector for AmazonConnector {
 
 struct AmazonConnection {
     client: AmazonClient,
-    details: ProbeDetails,
+    details: TestStartDetails,
 }
 
 impl Connection for AmazonConnection {
@@ -144,7 +144,7 @@ impl Connection for AmazonConnection {
         replies
     }
 
-    async fn inspect(&self) -> ProbeDetails {
+    async fn inspect(&self) -> TestStartDetails {
         self.details.clone()
     }
 }

@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::connect::{NatsConnector, ServerEvents};
-use super::ProbeDetails;
+use super::TestStartDetails;
 use super::request::{Connection, Reply, RequestSink, SinkContext};
 use crate::config::{NatsConfig, TargetConfig};
 use crate::primitives::failure::{Failure, FailureClass};
@@ -101,7 +101,7 @@ impl Connection for NatsConnection {
     }
 
     /// Reports missing streams, and stream settings that can lose events, for `pgoutbox check`.
-    async fn inspect(&self) -> ProbeDetails {
+    async fn inspect(&self) -> TestStartDetails {
         check::inspect(self).await
     }
 }

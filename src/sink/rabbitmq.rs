@@ -72,7 +72,7 @@ use self::message::{AmqpMessage, MessageLimits};
 use self::protocol::{BrokerEvent, Command};
 use self::state::{MAX_MESSAGES_IN_FLIGHT, PublishSettings, PublishState};
 use super::{
-    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Report, SinkClient,
+    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Report, SinkClient, TestStartDetails,
 };
 use crate::config::RabbitMqConfig;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -214,11 +214,11 @@ impl SinkClient for RabbitMqSink {
         LaneLimit::Fixed(self.max_unsettled_per_key)
     }
 
-    fn probe_details(&self) -> ProbeDetails {
-        ProbeDetails {
+    fn test_start_details(&self) -> TestStartDetails {
+        TestStartDetails {
             missing: self.missing.clone(),
             max_body_bytes: Some(self.handle.state.lock().limits().max_body_bytes),
-            ..ProbeDetails::default()
+            ..TestStartDetails::default()
         }
     }
 

@@ -29,7 +29,8 @@ use tokio::time::timeout;
 use self::driver::RequestDriver;
 use self::inbox::RequestInbox;
 use super::{
-    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, ProbeDetails, Recoveries, SinkClient,
+    BrokerWait, DeliveryId, Lane, LaneLimit, Mailbox, Outcome, Recoveries, SinkClient,
+    TestStartDetails,
 };
 use crate::primitives::failure::{Failure, FailureClass, FailureKind, FailureScope};
 use crate::primitives::metrics::SinkMetrics;
@@ -105,8 +106,8 @@ pub(super) trait Connection: Send + Sync + 'static {
 
     /// Collects what `pgoutbox check` prints about the broker: its size limit, the missing objects
     /// that a real start would create, and warnings. It is called only in a test start.
-    fn inspect(&self) -> impl Future<Output = ProbeDetails> + Send {
-        async { ProbeDetails::default() }
+    fn inspect(&self) -> impl Future<Output = TestStartDetails> + Send {
+        async { TestStartDetails::default() }
     }
 }
 
@@ -173,7 +174,7 @@ pub(super) struct RequestSink {
     inbox: Arc<RequestInbox>,
     driver: JoinHandle<()>,
     /// The result of [`Connection::inspect`], or the default if that was not called.
-    details: ProbeDetails,
+    details: TestStartDetails,
 }
 
 impl RequestSink {
@@ -186,7 +187,7 @@ impl RequestSink {
         let details = match &connection {
             Err(failure) if context.broker_wait.is_required() => return Err(failure.clone()),
             Ok(connection) if context.is_probe => connection.inspect().await,
-            _ => ProbeDetails::default(),
+            _ => TestStartDetails::default(),
         };
         context.mailbox.set_connected(connection.is_ok());
 
@@ -246,7 +247,7 @@ impl SinkClient for RequestSink {
         self.inbox.retry_requested.notify_waiters();
     }
 
-    fn probe_details(&self) -> ProbeDetails {
+    fn test_start_details(&self) -> TestStartDetails {
         self.details.clone()
     }
 

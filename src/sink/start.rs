@@ -10,7 +10,7 @@ use crate::sink::kafka::{self, KafkaSink};
 use crate::sink::null::NullSink;
 use crate::sink::rabbitmq::{self, RabbitMqSink};
 use crate::sink::request::SinkContext;
-use crate::sink::{BrokerWait, Mailbox, ProbeDetails, Sink, SinkClient, http, stdout};
+use crate::sink::{BrokerWait, Mailbox, Sink, SinkClient, TestStartDetails, http, stdout};
 
 /// How long a sink may take to stop after a test start. This is short, because nothing was sent.
 const PROBE_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -140,7 +140,7 @@ pub struct FixedDestinations {
     pub kind: &'static str,
     pub names: Vec<String>,
     /// What else the test start has found.
-    pub details: ProbeDetails,
+    pub details: TestStartDetails,
 }
 
 /// Starts every sink as `run` would, but creating nothing, and stops it again.
@@ -190,7 +190,7 @@ async fn probe_with_mailboxes<'a>(
         let mailbox = Mailbox::default();
         let outcome = match start(config, index, &mailbox, metrics, StartMode::Probe).await {
             Ok(sink) => {
-                let details = sink.probe_details();
+                let details = sink.test_start_details();
                 sink.stop(PROBE_STOP_TIMEOUT).await;
                 let names = literal_destinations(config, index);
                 Ok(FixedDestinations { kind: settings.destination_word(), names, details })

@@ -12,7 +12,7 @@ use crate::outbox::{OutboxEvent, Shape};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::report::finding::Finding;
 use crate::routing::{Destination, RouteIndex};
-use crate::sink::ProbeDetails;
+use crate::sink::TestStartDetails;
 use crate::sink::start::{FixedDestinations, SinkProbe, probe_sinks};
 
 /// The sample that a backend has read from its outbox tables. It may omit the parts that the routes do not need.
@@ -132,7 +132,7 @@ fn schema_version_finding(
 }
 
 /// Reports the missing broker objects, warnings and notes of a successful probe.
-fn probe_detail_findings(subject: &str, details: &ProbeDetails) -> Vec<Finding> {
+fn probe_detail_findings(subject: &str, details: &TestStartDetails) -> Vec<Finding> {
     let missing = details.missing.iter().map(|object| {
         Finding::ok(subject, format!("{object} does not exist yet: `run` creates it"))
     });

@@ -62,7 +62,7 @@ pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlS
 
 /// Logs in once to find the current primary. If that is a different server now, the login closes all SQL sessions that these
 /// settings have opened on the previous one.
-pub(super) fn probe_primary(settings: &Settings) -> BoxFuture<'_, ()> {
+pub(super) fn find_primary(settings: &Settings) -> BoxFuture<'_, ()> {
     Box::pin(async { drop(connect(settings, "pgoutbox probe").await) })
 }
 

@@ -29,7 +29,7 @@ use tokio_postgres::{
 use tracing::debug;
 
 use super::bind::with_inferred_types;
-use super::connect::probe_primary;
+use super::connect::find_primary;
 use super::deadline::{Deadline, UNLIMITED_WAIT};
 use super::error::{is_persistent, sql_failure, statement_failure};
 use super::limits::{Limits, QuerySetting};
@@ -199,7 +199,7 @@ impl SqlSession {
             let Some(cluster) = &self.cluster else { return pending::<()>().await };
             for attempt in (0..u32::MAX).cycle() {
                 sleep(PRIMARY_PROBE_BACKOFF.jittered_delay(attempt)).await;
-                probe_primary(cluster).await;
+                find_primary(cluster).await;
             }
         };
 

@@ -19,7 +19,7 @@ const FIRST_STREAMING_SAFE_VERSIONS: [i32; 3] = [150_014, 160_010, 170_006];
 
 /// One sample of the walsender's state and of the server's WAL.
 #[derive(Clone, Copy, Debug)]
-pub struct WalsenderProbe {
+pub struct WalsenderSample {
     /// Whether `synchronous_standby_names` matches the relay's application name.
     pub is_synchronous: bool,
     /// Whether the walsender is decoding. It is `false` if no process ID was given.
@@ -31,7 +31,7 @@ pub struct WalsenderProbe {
     pub max_snapshot_files: Option<u32>,
 }
 
-impl WalsenderProbe {
+impl WalsenderSample {
     /// Takes a sample. It checks whether the walsender is busy only if its `pid` is given, because the server copies the
     /// state of every backend to answer that.
     pub async fn read(

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::walsender::WalsenderProbe;
+use crate::postgres::replication::walsender::WalsenderSample;
 use crate::postgres::store::RelayView;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -61,7 +61,7 @@ impl SlotBudget {
 
     /// Returns the end of the WAL and the budget, from which the core can tell whether its lag is excessive. Returns `None` if the budget
     /// is disabled. `probe` is a query result with the server's current end of the WAL and its `max_slot_wal_keep_size`.
-    pub(in crate::postgres) fn retained_wal(self, probe: WalsenderProbe) -> Option<RetainedLog> {
+    pub(in crate::postgres) fn retained_wal(self, probe: WalsenderSample) -> Option<RetainedLog> {
         let budget = self.bytes(probe.slot_limit)?;
         let max_outage = probe
             .max_snapshot_files
@@ -104,7 +104,7 @@ pub async fn is_exceeded(
     // The probe can also inspect a walsender, but only the end of the WAL and `max_slot_wal_keep_size` are needed here.
     let no_application_name = "";
     let no_walsender_pid = None;
-    let probe = WalsenderProbe::read(session, no_application_name, no_walsender_pid).await?;
+    let probe = WalsenderSample::read(session, no_application_name, no_walsender_pid).await?;
     let Some(wal) = budget.retained_wal(probe) else { return Ok(false) };
 
     let stalled_for = stall_timer.observe(confirmed);

@@ -150,7 +150,12 @@ impl Lookahead {
                     self.seen_keys.insert((Some(event.sink), key));
                 }
                 if is_first_of_key && self.try_reserve_probe(cx, &event) {
-                    cx.send(Unsettled::new(event, place, Origin::Probe, reservation.clone()));
+                    cx.send(Unsettled::new(
+                        event,
+                        place,
+                        Origin::LookaheadProbe,
+                        reservation.clone(),
+                    ));
                 }
             }
             Routed::Undeliverable(event) => {

@@ -294,7 +294,7 @@ impl Parker {
             Origin::Stored { .. } => sabotage::abort_if_active(Fault::DieWhileDraining),
             // Resent events and lookahead probes have no sequence number, so no confirmation waits
             // for them.
-            Origin::Resent(_) | Origin::Probe => {}
+            Origin::Resent(_) | Origin::LookaheadProbe => {}
         }
         // The event was part of a retry, whose success may allow further ones.
         if origin.retry().is_some() {

@@ -33,7 +33,7 @@ pub enum Origin {
     Resent(ResendTicket),
     /// The event is a lookahead probe. Its position is never confirmed in this session, so the next
     /// session reads it again, whatever its outcome.
-    Probe,
+    LookaheadProbe,
 }
 
 impl Origin {
@@ -46,7 +46,7 @@ impl Origin {
     pub fn number(self) -> Option<u64> {
         match self {
             Self::Live { number } | Self::Held { number, .. } => Some(number),
-            Self::Stored { .. } | Self::Resent { .. } | Self::Probe => None,
+            Self::Stored { .. } | Self::Resent { .. } | Self::LookaheadProbe => None,
         }
     }
 
@@ -54,7 +54,7 @@ impl Origin {
     pub fn retry(self) -> Option<RetryId> {
         match self {
             Self::Held { retry, .. } | Self::Stored { retry } => Some(retry),
-            Self::Live { .. } | Self::Resent { .. } | Self::Probe => None,
+            Self::Live { .. } | Self::Resent { .. } | Self::LookaheadProbe => None,
         }
     }
 }

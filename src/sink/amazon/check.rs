@@ -9,7 +9,7 @@ use super::client::AmazonClient;
 use super::error::is_access_denied;
 use crate::config::{AmazonConfig, AmazonService};
 use crate::primitives::failure::{Failure, FailureScope};
-use crate::sink::{Mailbox, ProbeDetails, Report};
+use crate::sink::{Mailbox, Report, TestStartDetails};
 
 /// Inspects the destinations with these `names`, which are those without a template placeholder. If
 /// one fails, a report in `mailbox` names it.
@@ -17,9 +17,9 @@ pub(super) async fn inspect(
     client: &AmazonClient,
     names: &[String],
     mailbox: &Mailbox,
-) -> Result<ProbeDetails, Failure> {
+) -> Result<TestStartDetails, Failure> {
     let service = client.config.service;
-    let mut details = ProbeDetails::default();
+    let mut details = TestStartDetails::default();
     if names.is_empty() {
         details.notes.push(nothing_verified_note(service));
     }

@@ -173,7 +173,7 @@ impl LookupResult {
 }
 
 /// Whether a broker has answered a [cluster probe](probe).
-pub(super) enum ProbeResult {
+pub(super) enum ClusterProbeResult {
     Answered,
     /// `others_answered` is whether a broker then answered another client.
     Failed {
@@ -190,7 +190,7 @@ pub(super) fn probe(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
     test_new_client: bool,
-) -> io::Result<Receiver<ProbeResult>> {
+) -> io::Result<Receiver<ClusterProbeResult>> {
     let (sender, receiver) = sync_channel(1);
     let shared = Arc::clone(shared);
     let producer = Arc::clone(producer);
@@ -198,8 +198,8 @@ pub(super) fn probe(
 
     let request_metadata = move || {
         let result = match producer.client().fetch_metadata(None, ADMIN_TIMEOUT) {
-            Ok(_) => ProbeResult::Answered,
-            Err(cause) => ProbeResult::Failed {
+            Ok(_) => ClusterProbeResult::Answered,
+            Err(cause) => ClusterProbeResult::Failed {
                 code: error::code(&cause),
                 others_answered: test_new_client
                     && shared.create_admin_client().is_ok_and(|it| it.reaches_cluster()),

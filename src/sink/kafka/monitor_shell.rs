@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::block::Until;
 use super::health::ProducerHealth;
-use super::inspector::{LookupResult, ProbeResult, probe, spawn_lookups};
+use super::inspector::{ClusterProbeResult, LookupResult, probe, spawn_lookups};
 use super::monitor::{
     ClientState, FailedLookup, MonitorAction, RECHECK_INTERVAL, TopicAnswer, TopicMonitor,
 };
@@ -57,7 +57,7 @@ pub(super) struct MonitorShell {
     /// When the progress of the partitions was last sampled.
     observed_at: Instant,
     /// Receives the result of the running cluster probe, if there is one.
-    probe: Option<Receiver<ProbeResult>>,
+    probe: Option<Receiver<ClusterProbeResult>>,
     /// Receives the answers of the running lookup round, if there is one.
     answers: Option<Receiver<LookupResult>>,
     /// Receives the answers for retired topics that have events again. Those get rounds of their own, because a round with a
@@ -314,8 +314,10 @@ impl MonitorShell {
         let now = Instant::now();
         match receiver.try_recv() {
             Err(TryRecvError::Empty) => return,
-            Ok(ProbeResult::Answered) => self.monitor.on_broker_answered(now),
-            Ok(ProbeResult::Failed { code, others_answered }) if self.active_topics.is_empty() => {
+            Ok(ClusterProbeResult::Answered) => self.monitor.on_broker_answered(now),
+            Ok(ClusterProbeResult::Failed { code, others_answered })
+                if self.active_topics.is_empty() =>
+            {
                 // A cluster probe is always sent through the first producer.
                 let failed = FailedLookup { code, used_producer: true, others_answered };
                 let has_used_topics = !self.shared.topics().list.is_empty();
@@ -323,7 +325,7 @@ impl MonitorShell {
                 self.monitor.on_probe_failed(failed, has_used_topics, &client, now);
             }
             // Ignore a failure if a topic has become active meanwhile, because its lookups give newer evidence. Also ignore a probe without a result.
-            Ok(ProbeResult::Failed { .. }) | Err(TryRecvError::Disconnected) => {}
+            Ok(ClusterProbeResult::Failed { .. }) | Err(TryRecvError::Disconnected) => {}
         }
         self.probe = None;
         self.perform_actions();

@@ -8,7 +8,7 @@ use super::NatsConnection;
 use super::streams::{StreamSettings, no_stream_failure};
 use crate::config::TargetConfig;
 use crate::primitives::failure::Failure;
-use crate::sink::ProbeDetails;
+use crate::sink::TestStartDetails;
 
 /// Returns a NATS subject filter that matches every subject that a route's `target` can produce, or `None` if the target
 /// is not a subject.
@@ -33,8 +33,8 @@ pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
 }
 
 /// Returns the results of the inspection. If the JetStream API fails, that becomes a warning beside the results so far.
-pub(super) async fn inspect(connection: &NatsConnection) -> ProbeDetails {
-    let mut details = ProbeDetails::default();
+pub(super) async fn inspect(connection: &NatsConnection) -> TestStartDetails {
+    let mut details = TestStartDetails::default();
     if let Err(failure) = inspect_streams(connection, &mut details).await {
         details.warnings.push(failure.while_doing("checking the streams"));
     }
@@ -44,7 +44,7 @@ pub(super) async fn inspect(connection: &NatsConnection) -> ProbeDetails {
 /// Adds to `details` the configured stream if it is missing, the subjects without a stream, and each stream's risks.
 async fn inspect_streams(
     connection: &NatsConnection,
-    details: &mut ProbeDetails,
+    details: &mut TestStartDetails,
 ) -> Result<(), Failure> {
     // `details.missing` lists what the relay would create when it runs.
     if let Some(configured) = &connection.settings.config.create_stream

@@ -1,6 +1,6 @@
 //! Runs the SQL of one move round.
 //!
-//! A round begins with the read-only query [`PROBE`], which finds out whether a row is due. If one
+//! A round begins with the read-only query [`FIND_DUE`], which finds out whether a row is due. If one
 //! is, catalog queries and the move follow.
 //!
 //! [`FRAGMENTS`] and [`MoveRound::sql`] fill in most placeholders. The table supplies its name
@@ -20,7 +20,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// The statement timeout of a scan for due rows. It equals that of [`PROBE`].
+/// The statement timeout of a scan for due rows. It equals that of [`FIND_DUE`].
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits while a batch is selected. The lock timeout is below `deadlock_timeout`, so the relay
@@ -43,10 +43,10 @@ const MOVE: &str = include_str!("move.sql");
 /// Returns whether any row or retry is due, the position from which to scan, and the seconds that
 /// this query took. The array `due` has the `ctid` of the first due row, if any. `OFFSET 0` keeps
 /// the planner from repeating that search for each use.
-const PROBE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL, $first_due$, $elapsed$
+const FIND_DUE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL, $first_due$, $elapsed$
     FROM (SELECT ARRAY($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1) AS due OFFSET 0) AS found";
 /// Returns the subscription that writes the table, and the name of its aggregate ID column. This is
-/// separate from [`PROBE`], which an idle relay repeats in every interval.
+/// separate from [`FIND_DUE`], which an idle relay repeats in every interval.
 const CATALOG: &str = "SELECT $subscription$,
     (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
@@ -123,7 +123,7 @@ impl MoveRound<'_> {
         // Only the move uses the key column.
         let no_key = "";
         let probed = session
-            .query_text_rows(&operation, INDEX_SCAN_LIMITS, &self.sql(PROBE, no_key))
+            .query_text_rows(&operation, INDEX_SCAN_LIMITS, &self.sql(FIND_DUE, no_key))
             .await?;
         let [is_due, position, probe_time] = first_row_values(&probed);
         let idle = RoundOutcome { scan_time: parse_seconds(probe_time), ..RoundOutcome::default() };

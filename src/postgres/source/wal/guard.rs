@@ -20,7 +20,7 @@ use super::link::Link;
 use super::queries::Queries;
 use crate::outbox::Position;
 use crate::postgres::client::{CANNOT_CONNECT_NOW, Limits, SqlSession, renew_after};
-use crate::postgres::replication::walsender::WalsenderProbe;
+use crate::postgres::replication::walsender::WalsenderSample;
 use crate::postgres::source::progress::{
     BackfillOverlap, Effects, Input, OwnedState, Tracker, TrackerConfig, Urgency,
 };
@@ -215,7 +215,7 @@ impl Guard {
             // This is the walsender's process ID while it owes the reader a reply, and otherwise `None`.
             let pid = *link.silent_walsender.lock();
             let now = Instant::now();
-            let probe = WalsenderProbe::read(session, &subscription.application_name, pid).await?;
+            let probe = WalsenderSample::read(session, &subscription.application_name, pid).await?;
             link.is_synchronous.store(probe.is_synchronous, Ordering::Relaxed);
             *link.retained_wal.lock() = subscription.budget.retained_wal(probe);
             *link.walsender_busy_at.lock() = probe.is_busy.then_some(now);

@@ -297,7 +297,7 @@ impl SinkDispatcher {
 
     /// Whether every queued or in-flight event has an open circuit breaker, for its destination or
     /// the whole sink. Such events only serve as test events, so no acknowledgement is expected.
-    pub fn has_only_probes(&self) -> bool {
+    pub fn has_only_test_events(&self) -> bool {
         let lane = None; // The breakers of single partitions are ignored.
         self.events().all(|event| self.breakers.why_open(event, lane).is_some())
     }
@@ -367,7 +367,7 @@ impl SinkDispatcher {
 
     /// How many of the deliveries are lookahead probes.
     pub fn lookahead_probe_count(&self) -> usize {
-        self.origins().filter(|it| *it == Origin::Probe).count()
+        self.origins().filter(|it| *it == Origin::LookaheadProbe).count()
     }
 
     /// Whether an event is on its way to a dead-letter destination, and has not been parked in the store.

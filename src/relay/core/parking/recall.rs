@@ -55,7 +55,7 @@ impl Parker {
             Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
             // Dropping a lookahead probe loses nothing. A session never confirms what its lookahead
             // has read, so the source will deliver the event again after the session is reopened.
-            Origin::Probe => {}
+            Origin::LookaheadProbe => {}
         }
     }
 
@@ -136,7 +136,7 @@ impl Parker {
                 }
                 let is_candidate = match event.origin {
                     // The lookahead limits its own probes.
-                    Origin::Probe => return true,
+                    Origin::LookaheadProbe => return true,
                     Origin::Stored { .. } => true,
                     Origin::Held { .. } => may_test_with_held,
                     Origin::Live { .. } | Origin::Resent(_) => false,

@@ -76,7 +76,7 @@ impl Parker {
             return self.queues.on_recalled(unsettled.origin, unsettled.place);
         }
 
-        if unsettled.origin == Origin::Probe {
+        if unsettled.origin == Origin::LookaheadProbe {
             // The lookahead sent this event only to test its destination, and tries it again unless the event is invalid.
             if !failure.is_caused_by_event() {
                 self.outage.rejected_probes.push(unsettled);

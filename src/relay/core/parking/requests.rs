@@ -264,7 +264,7 @@ impl Parker {
             let is_skipped = |unsettled: &Unsettled| {
                 skipped.contains(&unsettled.place)
                     && match unsettled.origin {
-                        Origin::Stored { .. } | Origin::Probe => true,
+                        Origin::Stored { .. } | Origin::LookaheadProbe => true,
                         Origin::Resent { .. } => false,
                         _ => self
                             .queues
