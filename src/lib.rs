@@ -99,8 +99,8 @@ pub mod internals {
         pub use crate::postgres::store::OwnTransactions;
         pub use crate::postgres::store::receipts::DiscardedReceipts;
         pub use crate::postgres::store::state::{
-            BackfillCursor, BackfillPhase, BackfillTarget, Exemption, LossCause, ReceiptHorizon,
-            ReceiptLoss, Repair, SessionAction, Source, State,
+            BackfillCursor, BackfillExtent as BackfillTarget, BackfillPhase, Exemption, LossCause,
+            ReceiptHorizon, ReceiptLoss, Repair, SessionAction, Source, State,
         };
         pub use crate::postgres::table::{
             Catalog, Digests, PgSnapshot, Progress, ServerRun, Table, digest,

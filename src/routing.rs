@@ -91,5 +91,5 @@ pub use event::{
     CONTENT_TYPE, ContentKind, Destination, Headers, RouteIndex, RoutedEvent, SinkIndex,
 };
 pub use ordering::{KeyColumns, KeyExtractor, KeyPart, ordering_hash};
-pub use resent::{RESENT_HEADER, ResendTarget};
+pub use resent::{RESENT_HEADER, ResendRedirect};
 pub use router::{Located, MessageLocation, Routed, Router, Undeliverable};

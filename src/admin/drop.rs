@@ -15,7 +15,7 @@ pub use self::trial::plan_trial;
 use super::connection::{self, admin_settings};
 use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
-use crate::postgres::setup::teardown::{self, DropTarget};
+use crate::postgres::setup::teardown::{self, RelayToDrop};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::shards;
 use crate::postgres::store::{incomplete, resend_job};
@@ -137,7 +137,7 @@ async fn plan_with_session(
 }
 
 /// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have no connection to terminate.
-async fn running_poller_warnings(session: &SqlSession, relays: &[DropTarget]) -> Vec<String> {
+async fn running_poller_warnings(session: &SqlSession, relays: &[RelayToDrop]) -> Vec<String> {
     let mut warnings = Vec::new();
     for relay in relays {
         if let Ok(Some(process)) = relay.polling_process(session).await {
@@ -155,7 +155,7 @@ async fn running_poller_warnings(session: &SqlSession, relays: &[DropTarget]) ->
 async fn incomplete_key_warnings(
     session: &SqlSession,
     set: Option<&str>,
-    relays: &[DropTarget],
+    relays: &[RelayToDrop],
 ) -> Vec<String> {
     let Some(set) = set else { return Vec::new() };
     let has_stored_state = relays.iter().any(|relay| relay.has_stored_state);
@@ -190,7 +190,7 @@ async fn find_relays_to_drop(
     source: &PostgresConfig,
     requested_slot: Option<&str>,
     members: &Members,
-) -> Result<Vec<DropTarget>, Failure> {
+) -> Result<Vec<RelayToDrop>, Failure> {
     let is_configured =
         requested_slot.is_none() || requested_slot == source.sharding.set_name.as_deref();
 
@@ -210,7 +210,7 @@ async fn find_relays_to_drop(
         // No set of several shards has this name, so there is a single relay. It may still be one shard of a set with another name.
         let source =
             if is_configured { source.for_shard(Shard::UNSHARDED) } else { source.clone() };
-        let relay = DropTarget::find(session, &source, requested_slot).await?;
+        let relay = RelayToDrop::find(session, &source, requested_slot).await?;
         let Some(membership) = relay.membership().filter(|it| it.of > 1) else {
             return Ok(vec![relay]);
         };
@@ -225,7 +225,7 @@ async fn find_relays_to_drop(
         let name = shard.name_in(set);
         let mut shard_source = source.for_shard(shard);
         let has_state = members.get(shard).is_some();
-        // `DropTarget::find` takes a relay's settings from `shard_source` if that names the relay's slot, and otherwise from the stored
+        // `RelayToDrop::find` takes a relay's settings from `shard_source` if that names the relay's slot, and otherwise from the stored
         // state. The configuration does not describe the shards of another set, so there are two cases for such a shard:
         // - It has stored state. Pass the unchanged configuration, which names a different slot, so that the stored state is used.
         // - It has none. Assume that its slot and its publication are both named after the shard.
@@ -236,14 +236,14 @@ async fn find_relays_to_drop(
             shard_source.publication = name.clone();
         }
 
-        // Passing a slot name to `DropTarget::find` authorizes dropping that slot, even if the relay did not create it. The name
+        // Passing a slot name to `RelayToDrop::find` authorizes dropping that slot, even if the relay did not create it. The name
         // is therefore withheld for a configured, unsharded relay, unless a reshard has recorded that it had a slot. If that relay
         // polled, a slot with its name belongs to another client.
         let replaced_unsharded_relay_had_slot =
             members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
         let owns_slot = shard.count > 1 || replaced_unsharded_relay_had_slot;
         let slot = (owns_slot || !is_configured).then_some(name.as_str());
-        relays.push(DropTarget::find(session, &shard_source, slot).await?);
+        relays.push(RelayToDrop::find(session, &shard_source, slot).await?);
     }
     Ok(relays)
 }

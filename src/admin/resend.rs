@@ -34,7 +34,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 use crate::relay::parked::ParkedQueueSummary;
 use crate::report::resend::{MAX_LISTED_REASONS, ResendProgress, ResendStatus};
-use crate::routing::{Destination, ResendTarget, Router, ordering_hash};
+use crate::routing::{Destination, ResendRedirect, Router, ordering_hash};
 
 /// The events to resend and their destination; see `pgoutbox resend --help`.
 #[derive(Default)]
@@ -357,11 +357,11 @@ async fn count_table(
 }
 
 impl ResendOptions {
-    fn redirect(&self) -> Option<ResendTarget> {
+    fn redirect(&self) -> Option<ResendRedirect> {
         match (&self.topic, &self.exchange) {
-            (Some(topic), _) => Some(ResendTarget::Topic(topic.clone())),
+            (Some(topic), _) => Some(ResendRedirect::Topic(topic.clone())),
             (None, Some(exchange)) => {
-                Some(ResendTarget::Exchange(exchange.clone(), self.routing_key.clone()))
+                Some(ResendRedirect::Exchange(exchange.clone(), self.routing_key.clone()))
             }
             (None, None) => None,
         }
@@ -371,7 +371,7 @@ impl ResendOptions {
     pub(super) fn validated_redirect<S>(
         &self,
         config: &Config<S>,
-    ) -> Result<Option<ResendTarget>, Failure> {
+    ) -> Result<Option<ResendRedirect>, Failure> {
         let any_route_target = |is_match: fn(&TargetConfig) -> bool| {
             config.routes.iter().any(|route| is_match(&route.target))
         };

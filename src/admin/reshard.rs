@@ -18,7 +18,7 @@ use super::connection::{self, admin_settings};
 use super::init::{self, InitObserver, InitOptions, PendingStep};
 use crate::config::{Config, PostgresConfig, Secret, Shard, SourceMode};
 use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
-use crate::postgres::setup::teardown::{self, DropTarget};
+use crate::postgres::setup::teardown::{self, RelayToDrop};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::pause::StoredPauses;
 use crate::postgres::store::shards::{self, Handover};
@@ -263,7 +263,7 @@ impl ReshardPlan<'_> {
     ) -> Result<(), Failure> {
         for source in self.shard_sources(shard_count) {
             let slot_name_override = None;
-            let shard = DropTarget::find(&self.session, &source, slot_name_override).await?;
+            let shard = RelayToDrop::find(&self.session, &source, slot_name_override).await?;
             // A publication is kept if pgoutbox did not create it, or if another client may read
             // it.
             let Some(step) = shard.publication_step(&self.session).await? else { continue };

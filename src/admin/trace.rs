@@ -41,7 +41,7 @@ use crate::relay::receipt::{Receipt, ReceiptKey};
 const MAX_PARKED_EVENTS_PER_ID: usize = 100;
 
 /// Selects the events to trace.
-pub enum TraceTarget {
+pub enum TraceSelection {
     /// The events with this ID.
     Id(String),
     /// The latest rows with this aggregate ID or ordering key.
@@ -75,7 +75,7 @@ struct AuditResults {
 /// `locate_in_memory`.
 pub async fn trace<F>(
     config: &Config<PostgresConfig>,
-    target: &TraceTarget,
+    target: &TraceSelection,
     table: Option<String>,
     locate: impl Fn(ParkedFilter) -> F,
 ) -> Result<Vec<TracedEvent>, Failure>
@@ -116,7 +116,7 @@ where
     for rows_of_table in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
         events.extend(tracer.trace_rows(rows_of_table).await?);
     }
-    if let TraceTarget::Id(id) = target {
+    if let TraceSelection::Id(id) = target {
         events.extend(tracer.trace_without_row(id, &rows).await?);
     }
 
@@ -140,12 +140,12 @@ where
 async fn find_scheduled(
     session: &SqlSession,
     source: &PostgresConfig,
-    target: &TraceTarget,
+    target: &TraceSelection,
     table_filter: &ParkedFilter,
 ) -> Result<Vec<TracedEvent>, Failure> {
     let (role, value) = match target {
-        TraceTarget::Id(id) => (Role::Id, id),
-        TraceTarget::Key(key) => (Role::AggregateId, key),
+        TraceSelection::Id(id) => (Role::Id, id),
+        TraceSelection::Key(key) => (Role::AggregateId, key),
     };
     let mut events = Vec::new();
     for mut table in ScheduleTable::all(source) {

@@ -54,7 +54,7 @@ pub enum WaitOutcome {
 }
 
 /// The events to wait for. Each backend has its own implementation.
-pub(super) trait DeliveryTarget {
+pub(super) trait AwaitedEvents {
     /// Returns why some events are not delivered yet, or `None` if all are. Fails if waiting would not help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure>;
 
@@ -120,7 +120,7 @@ pub(super) fn undeliverable(count: u64, first_id: &str, reason: Option<&str>) ->
 }
 
 async fn until_delivered(
-    mut target: impl DeliveryTarget,
+    mut target: impl AwaitedEvents,
     timeout: Duration,
 ) -> Result<WaitOutcome, Failure> {
     // Even with a timeout of zero, the loop runs one check.
@@ -301,7 +301,7 @@ impl CommittedEvents {
     }
 }
 
-impl DeliveryTarget for CommittedEvents {
+impl AwaitedEvents for CommittedEvents {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         // After a failure, close the connection so that the next check reconnects.
         let obstacle = self.check().await.inspect_err(|_| self.session.close())?;

@@ -13,7 +13,9 @@ use tokio::time::timeout;
 use super::parked::RelayClient;
 use super::screen::{Screen, StatusLine, Tone, print_json, print_note};
 use super::{ConfigArgs, output_failure, runtime};
-use crate::admin::trace::{EventState, StoredRecord, TraceTarget, TracedEvent, read_record, trace};
+use crate::admin::trace::{
+    EventState, StoredRecord, TraceSelection, TracedEvent, read_record, trace,
+};
 use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
@@ -66,8 +68,8 @@ pub(super) fn run(arguments: TraceArgs) -> Result<ExitCode, Failure> {
 impl TraceArgs {
     async fn trace_and_print(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let target = match &self.key {
-            Some(key) => TraceTarget::Key(key.clone()),
-            None => TraceTarget::Id(self.id.clone().unwrap_or_default()),
+            Some(key) => TraceSelection::Key(key.clone()),
+            None => TraceSelection::Id(self.id.clone().unwrap_or_default()),
         };
 
         // A trace also works without the relay, for example with `http.listen: off`. So a failure to create the client is an error only

@@ -23,7 +23,7 @@ use tracing::warn;
 pub use self::attempts::{Attempts, MAX_ISOLATED_FAILING_KEYS};
 use crate::outbox::{OutboxEvent, Transaction};
 use crate::primitives::failure::Failure;
-use crate::routing::ResendTarget;
+use crate::routing::ResendRedirect;
 
 const ORDER_QUEUE_CAPACITY: usize = 4;
 
@@ -75,7 +75,7 @@ pub struct ResendPage {
     /// The time at which the operator requested the resend. Each event carries it in a header.
     pub requested_at: String,
     /// The destination that replaces the one from each event's route, if the operator named one.
-    pub redirect_to: Option<ResendTarget>,
+    pub redirect_to: Option<ResendRedirect>,
     /// Keys to unpause before the events are sent.
     pub resumed: Vec<u64>,
     pub events: Vec<ResentEvent>,

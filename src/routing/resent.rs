@@ -16,13 +16,13 @@ pub const RESENT_HEADER: &str = "pgoutbox-resent";
 /// The destination that a resend uses in place of each event's routed destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ResendTarget {
+pub enum ResendRedirect {
     Topic(String),
     /// A RabbitMQ exchange and a routing key. With `None`, each event keeps its own routing key.
     Exchange(String, Option<String>),
 }
 
-impl ResendTarget {
+impl ResendRedirect {
     /// Whether one of `routes` can send events or dead letters to this topic or exchange. A route's destination is a template,
     /// so a route to `orders.${region}` overlaps with the topic `orders.eu`.
     pub fn overlaps(&self, routes: &[RouteConfig]) -> bool {
@@ -60,7 +60,7 @@ impl ResendTarget {
 impl RoutedEvent {
     /// Adds the resend header with the time `requested_at`, and redirects the event to `target` if that is given. Returns `None`
     /// if `target` is the wrong kind of destination for the event's sink.
-    pub fn into_resent(self, requested_at: &str, target: Option<&ResendTarget>) -> Option<Self> {
+    pub fn into_resent(self, requested_at: &str, target: Option<&ResendRedirect>) -> Option<Self> {
         let headers =
             override_headers(&self.headers, &[(RESENT_HEADER, Some(requested_at.to_owned()))]);
         let Some(target) = target else { return Some(Self { headers, ..self }) };

@@ -4,7 +4,7 @@
 //! event is parked.
 
 use super::ParkedEvents;
-use crate::admin::wait::{DeliveryTarget, undeliverable};
+use crate::admin::wait::{AwaitedEvents, undeliverable};
 use crate::cassandra::offset::Cursor;
 use crate::cassandra::preflight::GroupConnection;
 use crate::cassandra::store::table::StatePartition;
@@ -38,7 +38,7 @@ impl WrittenRows {
     }
 }
 
-impl DeliveryTarget for WrittenRows {
+impl AwaitedEvents for WrittenRows {
     /// Returns why the wait must continue, or `None` if all rows are delivered. Fails if waiting cannot help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         let end = Cursor::at(self.time);

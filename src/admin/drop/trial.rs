@@ -9,7 +9,7 @@ use crate::admin::trial::describe_relay;
 use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::slot;
-use crate::postgres::setup::teardown::DropTarget;
+use crate::postgres::setup::teardown::RelayToDrop;
 use crate::postgres::store::state::{Deployment, DeploymentKind, Source};
 use crate::postgres::store::{NamedRelay, StoredState};
 use crate::primitives::failure::Failure;
@@ -32,7 +32,8 @@ pub async fn plan_trial(
         // A temporary slot leaves neither a slot nor stored state behind, so the only possible step
         // concerns the publication. It is dropped only if a trial has created it.
         let requested_slot = None;
-        let mut slotless_trial = DropTarget::find(&session, &config.source, requested_slot).await?;
+        let mut slotless_trial =
+            RelayToDrop::find(&session, &config.source, requested_slot).await?;
         slotless_trial.limit_to_trial_objects();
         let steps = Vec::from_iter(slotless_trial.publication_step(&session).await?);
         let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::outbox::OutboxEvent;
 use crate::primitives::unit::counted;
-use crate::routing::{Destination, ResendTarget, Router, SinkIndex};
+use crate::routing::{Destination, ResendRedirect, Router, SinkIndex};
 
 /// How many destinations of one sink are counted separately. A templated route can give every event its own destination.
 const MAX_DESTINATIONS_PER_SINK: usize = 1000;
@@ -14,7 +14,7 @@ const MAX_DESTINATIONS_PER_SINK: usize = 1000;
 #[derive(Debug, Default)]
 pub struct ResendForecast {
     /// The destination that replaces the routed ones, if the resend is a redirect.
-    pub redirect: Option<ResendTarget>,
+    pub redirect: Option<ResendRedirect>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
     /// The sendable events that the relay may still omit. Their key has parked events, and the
@@ -51,7 +51,7 @@ pub struct DestinationCount<'a> {
 }
 
 impl ResendForecast {
-    pub fn new(redirect: Option<ResendTarget>) -> Self {
+    pub fn new(redirect: Option<ResendRedirect>) -> Self {
         Self { redirect, ..Self::default() }
     }
 

@@ -9,7 +9,7 @@ use crate::postgres::jobs::resend::SelectedRow;
 use crate::postgres::store::StateTransaction;
 use crate::postgres::store::incomplete::{self, IncompleteEdit, IncompleteEntry};
 use crate::primitives::failure::Failure;
-use crate::routing::ResendTarget;
+use crate::routing::ResendRedirect;
 
 impl ResendOptions {
     /// Returns the resends that repair `entries`, each with the entries that it covers.
@@ -41,8 +41,8 @@ impl ResendOptions {
                 None => Self::from_first_missing(&group),
             };
             match redirect {
-                Some(ResendTarget::Topic(topic)) => options.topic = Some(topic),
-                Some(ResendTarget::Exchange(exchange, key)) => {
+                Some(ResendRedirect::Topic(topic)) => options.topic = Some(topic),
+                Some(ResendRedirect::Exchange(exchange, key)) => {
                     options.exchange = Some(exchange);
                     options.routing_key = key;
                 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
-use super::TraceTarget;
+use super::TraceSelection;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::time_micros;
 use crate::postgres::client::{Limits, SqlSession};
@@ -86,13 +86,13 @@ pub(super) async fn find(
     session: &SqlSession,
     shards: &[Config<PostgresConfig>],
     views: &[RelayView],
-    target: &TraceTarget,
+    target: &TraceSelection,
     table_filter: &ParkedFilter,
 ) -> Result<Vec<OutboxRow>, Failure> {
     let mut rows = Vec::new();
     for (config, RelayView { state, catalog, .. }) in shards.iter().zip(views) {
         let queries: Vec<_> = match target {
-            TraceTarget::Id(id) => {
+            TraceSelection::Id(id) => {
                 let query = |table: &Arc<Table>| {
                     (
                         Arc::clone(table),
@@ -107,7 +107,7 @@ pub(super) async fn find(
                     .map(query)
                     .collect()
             }
-            TraceTarget::Key(key) => {
+            TraceSelection::Key(key) => {
                 let filter = ResendFilter {
                     key: Some(key.clone()),
                     table: table_filter.table.clone(),

@@ -17,7 +17,7 @@ use super::unread::StrayBucket;
 use crate::cassandra::offset::{Cursor, Offset};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::ResendTarget;
+use crate::routing::ResendRedirect;
 
 /// The `kind` of a resend's rows. One row has the request. Its [`ResendExtension`] is in another, named after the request's time.
 const RESEND_KIND: &str = "resend";
@@ -55,7 +55,7 @@ pub struct ResendExtension {
     /// Whether to resend only the selected rows (`--only`). By default, the later rows of their keys are resent too.
     pub only: bool,
     /// The destination that replaces the routed one, if any.
-    pub to: Option<ResendTarget>,
+    pub to: Option<ResendRedirect>,
     /// The rows that `audit --resend` sends. Unless this is empty, no other rows are selected.
     pub strays: Vec<StrayRange>,
 }

@@ -7,7 +7,7 @@ use crate::admin::resend::{DestinationCount, ResendForecast, ResendPlan};
 use crate::cli::screen::{StatusLine, Tone};
 use crate::config::Config;
 use crate::primitives::unit::counted;
-use crate::routing::{Destination, ResendTarget};
+use crate::routing::{Destination, ResendRedirect};
 
 /// How many destinations get a line of their own.
 const MAX_LISTED_DESTINATIONS: usize = 50;
@@ -52,7 +52,7 @@ pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine>
 pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
     // An event for RabbitMQ can be redirected only to an exchange, and any other event only to a topic, subject or path.
     let why_not_redirectable = match forecast.redirect {
-        Some(ResendTarget::Exchange(..)) => {
+        Some(ResendRedirect::Exchange(..)) => {
             "not routed to RabbitMQ, which a redirect to an exchange requires"
         }
         _ => "routed to RabbitMQ, which a redirect to a topic, subject or path does not cover",

@@ -10,7 +10,7 @@ use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::resend::ResendStatus;
-use crate::routing::ResendTarget;
+use crate::routing::ResendRedirect;
 
 /// How many of the selected events must be sent for the command to succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl DeliveryRequirement {
         if forecast.not_redirectable > 0 {
             // The redirect does not suit the sink of these events, so suggest the other kind.
             let option = match forecast.redirect {
-                Some(ResendTarget::Exchange(..)) => "--to-topic",
+                Some(ResendRedirect::Exchange(..)) => "--to-topic",
                 _ => "--to-exchange",
             };
             fixes.push(format!(

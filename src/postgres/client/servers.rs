@@ -6,7 +6,7 @@
 use super::history::LoginHistory;
 use super::passfile;
 use super::settings::{Host, Settings};
-use super::target::SessionTarget;
+use super::target::RequiredRole;
 use crate::config::PasswordSource;
 use crate::primitives::failure::{Failure, FailureClass};
 
@@ -16,13 +16,13 @@ const WRONG_PASSWORD: &str = "28P01";
 impl Settings {
     /// Returns whether `target_session_attrs` restricts the server's role, so that it must be queried after the login.
     pub fn needs_role_check(&self) -> bool {
-        self.target != SessionTarget::Any
+        self.target != RequiredRole::Any
     }
 
     /// Returns whether there are several servers, of which only the primary is suitable.
     pub fn follows_primary(&self) -> bool {
         !self.other_hosts.is_empty()
-            && matches!(self.target, SessionTarget::Primary | SessionTarget::ReadWrite)
+            && matches!(self.target, RequiredRole::Primary | RequiredRole::ReadWrite)
     }
 
     /// Returns settings for connecting to each server except that of the last login, which is the last known primary. The result is empty
@@ -37,13 +37,13 @@ impl Settings {
         let others = self.servers().filter(|(host, port)| Some(((*host).clone(), *port)) != last);
         let separate_settings = |(host, port)| Self {
             history: LoginHistory::default(),
-            ..self.for_single_server(host, port, SessionTarget::Any)
+            ..self.for_single_server(host, port, RequiredRole::Any)
         };
         others.map(separate_settings).collect()
     }
 
     /// Returns a copy of the settings that names only this server. TLS is disabled for a Unix socket.
-    fn for_single_server(&self, host: &Host, port: u16, target: SessionTarget) -> Self {
+    fn for_single_server(&self, host: &Host, port: u16, target: RequiredRole) -> Self {
         let encryption = match host {
             Host::Tcp(_) => self.encryption.clone(),
             Host::Unix(_) => self.encryption.without_tls(),
@@ -96,8 +96,8 @@ impl Servers {
                 .map(move |(host, port)| settings.for_single_server(host, port, target))
         };
         let mut untried: Vec<_> = match settings.target {
-            SessionTarget::PreferStandby => servers_with_target(SessionTarget::Standby)
-                .chain(servers_with_target(SessionTarget::Any))
+            RequiredRole::PreferStandby => servers_with_target(RequiredRole::Standby)
+                .chain(servers_with_target(RequiredRole::Any))
                 .collect(),
             target => servers_with_target(target).collect(),
         };
@@ -204,10 +204,7 @@ mod tests {
         // With several hosts, `target_session_attrs` defaults to `primary`.
         for name in ["a:1/d", "b:2/d"] {
             let server = servers.try_next().unwrap();
-            assert_eq!(
-                (server.to_string().as_str(), server.target),
-                (name, SessionTarget::Primary)
-            );
+            assert_eq!((server.to_string().as_str(), server.target), (name, RequiredRole::Primary));
             servers.record_failure(&server, Failure::transient("away")).unwrap();
         }
         let failure = servers.try_next().unwrap_err().to_string();
@@ -260,16 +257,11 @@ mod tests {
     #[test]
     fn prefer_standby_tries_all_servers_as_standbys_and_then_in_any_role() {
         let mut servers = servers("postgres://u@a:1,b:2/d?target_session_attrs=prefer-standby");
-        let targets: [SessionTarget; 4] =
+        let targets: [RequiredRole; 4] =
             std::array::from_fn(|_| servers.try_next().unwrap().target);
         assert_eq!(
             targets,
-            [
-                SessionTarget::Standby,
-                SessionTarget::Standby,
-                SessionTarget::Any,
-                SessionTarget::Any
-            ]
+            [RequiredRole::Standby, RequiredRole::Standby, RequiredRole::Any, RequiredRole::Any]
         );
     }
 

@@ -15,7 +15,7 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::target::SessionTarget;
+use super::target::RequiredRole;
 use super::{conninfo, defaults};
 use crate::config::{Config, PasswordSource, PostgresConfig, Secret, SourceMode};
 use crate::primitives::failure::Failure;
@@ -37,7 +37,7 @@ pub struct Settings {
     /// The hosts and ports to try after `host`, in this order.
     pub other_hosts: Vec<(Host, u16)>,
     /// The role that a server must have (`target_session_attrs`). Servers in another role are skipped.
-    pub target: SessionTarget,
+    pub target: RequiredRole,
     pub user: String,
     pub password: Option<Secret>,
     /// The file in which to look up the password if none is given. `None` means `~/.pgpass`.
@@ -142,9 +142,9 @@ impl Settings {
         let (host, port) = servers.next().unwrap_or((Host::Tcp(String::new()), DEFAULT_PORT));
         let other_hosts: Vec<_> = servers.collect();
         let user = required("user")?;
-        let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
+        let target = value("target_session_attrs").map(RequiredRole::parse).transpose()?;
         let has_several_hosts = !other_hosts.is_empty();
-        let default_target = SessionTarget::default_for(has_several_hosts);
+        let default_target = RequiredRole::default_for(has_several_hosts);
         let encryption = Encryption::parse(value)?;
 
         let warnings = Warnings::default();

@@ -9,7 +9,7 @@ SELECT pg_catalog.pg_is_in_recovery()::text, pg_catalog.current_setting('default
 
 /// libpq's `target_session_attrs` (PostgreSQL manual, "Parameter Key Words").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SessionTarget {
+pub enum RequiredRole {
     Any,
     ReadWrite,
     ReadOnly,
@@ -19,7 +19,7 @@ pub enum SessionTarget {
     PreferStandby,
 }
 
-impl SessionTarget {
+impl RequiredRole {
     const ALL: [Self; 6] = [
         Self::Any,
         Self::ReadWrite,
@@ -81,7 +81,7 @@ mod tests {
             ("standby", [false, false, true]),
             ("prefer-standby", [true, true, true]),
         ] {
-            let target = SessionTarget::parse(target).unwrap();
+            let target = RequiredRole::parse(target).unwrap();
             let servers = [(false, false), (false, true), (true, true)];
             assert_eq!(
                 servers.map(|(is_standby, is_read_only)| target.accepts(is_standby, is_read_only)),

@@ -1,6 +1,6 @@
 //! Finds and removes a relay's database objects (`pgoutbox drop`).
 //!
-//! [`DropTarget`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and [`execute`] runs that plan.
+//! [`RelayToDrop`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and [`execute`] runs that plan.
 //! The other submodules provide the refusals and the advice of the command:
 //!
 //! - `undelivered` finds the reasons to require `--force`: the relay is still running, or has undelivered events.
@@ -18,4 +18,4 @@ mod steps;
 mod undelivered;
 
 pub use steps::{execute, plan_steps};
-pub use target::DropTarget;
+pub use target::RelayToDrop;

@@ -14,7 +14,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::{escape, truncate_with_ellipsis};
 use crate::primitives::timestamp::Timestamp;
-use crate::routing::{Destination, ResendTarget};
+use crate::routing::{Destination, ResendRedirect};
 
 const ERROR_CONTEXT: &str = "accessing the incomplete keys in `pgoutbox.relay`";
 
@@ -34,7 +34,7 @@ pub struct IncompleteEntry {
     /// When the resend was requested.
     pub asked_at: Timestamp,
     /// Where the operator redirected the resend, or `None` if it followed the routes.
-    pub to: Option<ResendTarget>,
+    pub to: Option<ResendRedirect>,
     /// `None` stands for any key of the table.
     pub key: Option<IncompleteKey>,
     #[serde(flatten)]

@@ -26,7 +26,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::resend::{ResendCursor, ResendProgress};
-use crate::routing::ResendTarget;
+use crate::routing::ResendRedirect;
 
 const ERROR_CONTEXT: &str = "writing to `pgoutbox.relay`";
 
@@ -65,7 +65,7 @@ pub struct ResendJob {
     /// Whether to resend only the selected events (`--only`), without the later events of their keys.
     pub only: bool,
     /// Where to send the events, or `None` to follow the routes.
-    pub to: Option<ResendTarget>,
+    pub to: Option<ResendRedirect>,
     /// The maximum number of events per second, if there is a limit.
     pub rate: Option<usize>,
     /// When the resend was requested. This also distinguishes the job from a later one.

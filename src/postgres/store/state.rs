@@ -58,7 +58,7 @@ pub use self::grant::GrantWait;
 pub use self::horizon::{ReceiptHorizon, ReceiptPeriod, TableHorizon};
 pub use self::plan::{BackfillObstacle, TablePlan};
 pub use self::registry::{
-    BackfillTarget, InheritedProgress, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
+    BackfillExtent, InheritedProgress, Membership, Partitions, Pin, Registry, Repair, ReplacedSet,
     Selection, TableEntry,
 };
 pub use self::repeat::{ClosedGap, GapStage};

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::operator::{RequestError, error_response, json_response, status_code_for};
 use super::{EndpointState, page};
-use crate::admin::trace::{TraceTarget, TracedEvent, trace};
+use crate::admin::trace::{TraceSelection, TracedEvent, trace};
 use crate::primitives::advice::TRACE;
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
@@ -50,8 +50,8 @@ async fn trace_events(
 
     let parameter = |name| query_parameter(request.uri.query().unwrap_or_default(), name);
     let target = match (parameter("id"), parameter("key")) {
-        (Some(id), None) => TraceTarget::Id(id),
-        (None, Some(key)) => TraceTarget::Key(key),
+        (Some(id), None) => TraceSelection::Id(id),
+        (None, Some(key)) => TraceSelection::Key(key),
         _ => {
             return Err(with_status_code(
                 Failure::configuration("give either `id` or `key`").fix("request `/trace?id=ID`"),

@@ -8,7 +8,7 @@ use tokio_postgres::config::ChannelBinding;
 
 use super::{DEFAULT_CONNECT_TIMEOUT, Encryption, Host, Settings, SslMode, TlsVersion};
 use crate::net::http_client::encode_url_component;
-use crate::postgres::client::target::SessionTarget;
+use crate::postgres::client::target::RequiredRole;
 
 impl Settings {
     /// Returns the host and port of each server, in the order of the connection string.
@@ -39,7 +39,7 @@ impl Settings {
         };
 
         let has_several_hosts = !self.other_hosts.is_empty();
-        if self.target != SessionTarget::default_for(has_several_hosts) {
+        if self.target != RequiredRole::default_for(has_several_hosts) {
             parameters.push(("target_session_attrs", self.target.name().to_owned()));
         }
         if let Some(name) = &self.application_name {

@@ -9,7 +9,7 @@
 use serde::Deserialize;
 
 use super::privileges::Privileges;
-use super::target::DropTarget;
+use super::target::RelayToDrop;
 use crate::postgres::client::SqlSession;
 use crate::postgres::setup::{TRIAL_COMMENT, live};
 use crate::postgres::store::StoredState;
@@ -46,7 +46,7 @@ const STATEMENT_LINE_BREAK: &str = "\n           ";
 /// Finds what remains after `targets`, which are one relay or the shards of a set, are dropped.
 pub(super) struct LeftoverSearch<'a> {
     pub(super) session: &'a SqlSession,
-    pub(super) targets: &'a [DropTarget],
+    pub(super) targets: &'a [RelayToDrop],
     /// The role that the relay connects as, if it is known.
     pub(super) role: Option<&'a str>,
     /// Whether the schema `pgoutbox` is dropped, and with it all privileges on its objects.

@@ -5,7 +5,7 @@
 //!
 //! A `DropLocking` step locks one of the application's tables. A *wakeup trigger* notifies a polling relay of new rows.
 //!
-//! A [`DropTarget`] is one relay or shard to remove. Its `name` is that of its slot and stored state, and `None` for a temporary slot.
+//! The `name` of a [`RelayToDrop`] is that of its slot and stored state, and `None` for a temporary slot.
 //! Its `source` has its configuration, if that is known, and its `relays` are the stored states of all relays in the database.
 //! The imported module `schema` provides the SQL for the receipt tables.
 
@@ -14,7 +14,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 
 use super::leftovers::LeftoverSearch;
-use super::target::DropTarget;
+use super::target::RelayToDrop;
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule;
 use crate::postgres::replication::quote::{TableName, literal};
@@ -128,7 +128,7 @@ async fn run_transaction(session: &SqlSession, limits: Limits, sql: &str) -> Res
 pub async fn plan_steps(
     session: &SqlSession,
     set: Option<&str>,
-    targets: &[DropTarget],
+    targets: &[RelayToDrop],
     role: Option<&str>,
 ) -> Result<Vec<DropStep>, Failure> {
     let mut steps = Vec::new();
@@ -170,7 +170,7 @@ pub async fn plan_steps(
         steps.push(schema_step);
     }
 
-    steps.extend(targets.iter().flat_map(DropTarget::slot_steps));
+    steps.extend(targets.iter().flat_map(RelayToDrop::slot_steps));
     // Finally, list the other objects and privileges that the relay leaves behind.
     steps.extend(LeftoverSearch { session, targets, role, drops_schema }.steps().await);
     Ok(steps)
@@ -187,7 +187,7 @@ async fn trigger_steps(
     Ok(trigger.tables(session).await?.iter().map(step).collect())
 }
 
-impl DropTarget {
+impl RelayToDrop {
     /// Returns the step that drops or keeps the publication, if it exists. It is dropped only if its comment shows that
     /// pgoutbox created it, and no other client may be reading it.
     pub async fn publication_step(

@@ -15,7 +15,7 @@ const CURRENT_DATABASE_SQL: &str = "SELECT current_database()::text";
 
 /// A relay or shard that is to be dropped, as the database describes it.
 #[derive(Debug)]
-pub struct DropTarget {
+pub struct RelayToDrop {
     /// The relay's source configuration. For a relay other than the configured one, its tables and publication come
     /// from the stored state, and this is `None` if the state does not have them.
     pub source: Option<PostgresConfig>,
@@ -34,7 +34,7 @@ pub struct DropTarget {
     pub(super) is_trial: bool,
 }
 
-impl DropTarget {
+impl RelayToDrop {
     /// Looks up the relay with the slot `requested_slot`, or the configured relay if that is `None`.
     pub async fn find(
         session: &SqlSession,

@@ -3,12 +3,12 @@
 //!
 //! Every fix here ends in a colon, after which the caller appends the command that forces the removal.
 //!
-//! A [`DropTarget`] is the relay to remove. Its `name` is that of its slot, and `None` if the slot is temporary. Its `source`
+//! The `name` of a [`RelayToDrop`] is that of its slot, and `None` if the slot is temporary. Its `source`
 //! is `None` if neither the configuration nor the stored state says what it reads.
 
 use std::sync::Arc;
 
-use super::target::DropTarget;
+use super::target::RelayToDrop;
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::{publication, slot};
@@ -24,7 +24,7 @@ const UNKNOWN_SOURCES_PROBLEM: &str =
 
 const RUN_RELAY_FIX: &str = "run the relay until all events are delivered, or discard them:";
 
-impl DropTarget {
+impl RelayToDrop {
     /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to peek into the slot, which
     /// requires the REPLICATION privilege.
     pub async fn refusal(

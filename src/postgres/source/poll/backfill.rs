@@ -28,7 +28,7 @@ use crate::postgres::replication::rows::block_count_sql;
 use crate::postgres::source::progress::{SurveyGoal, SurveyOutcome};
 use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::state::{
-    BackfillCursor, BackfillPhase, BackfillTarget, Selection, Source, State, TablePlan,
+    BackfillCursor, BackfillExtent, BackfillPhase, Selection, Source, State, TablePlan,
 };
 use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{ServerRun, Table};
@@ -167,7 +167,7 @@ impl Poller {
         &mut self,
         session: &SqlSession,
         table: &Arc<Table>,
-        target: BackfillTarget,
+        target: BackfillExtent,
     ) -> Result<(), Failure> {
         let oid = table.oid;
         let limits = self.prepare_page(session, table).await?;
@@ -228,7 +228,7 @@ impl Poller {
     fn rows_to_survey_again(
         &self,
         table: &Table,
-        target: &BackfillTarget,
+        target: &BackfillExtent,
         next: Option<&BackfillCursor>,
     ) -> Option<Selection> {
         let pin = self.feed.ledger.state.pin_of(table.oid)?;
@@ -250,7 +250,7 @@ struct Scan<'a> {
     server_run: &'a ServerRun,
     state: &'a State,
     table: &'a Table,
-    target: &'a BackfillTarget,
+    target: &'a BackfillExtent,
     limits: PageLimits,
 }
 

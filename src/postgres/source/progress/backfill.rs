@@ -32,7 +32,7 @@ use crate::outbox::{Place, Position};
 use crate::postgres::replication::publication::missing_table_failure;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::gap::TableGap;
-use crate::postgres::store::state::{BackfillTarget, SessionAction, Source, State, TablePlan};
+use crate::postgres::store::state::{BackfillExtent, SessionAction, Source, State, TablePlan};
 use crate::postgres::table::{Catalog, Digests, Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -65,7 +65,7 @@ pub(super) struct PinnedTables {
 #[derive(Debug)]
 pub(super) enum PinChange {
     /// The backfill can start, with this target.
-    Target(Arc<Table>, BackfillTarget),
+    Target(Arc<Table>, BackfillExtent),
     /// The stream has brought all rows up to this progress, so the pin is removed.
     Rejoin(Progress),
     /// The survey has failed or is blocked, and the pin records why.

@@ -1,6 +1,6 @@
 //! Decides the steps of the survey of one pinned table. Its driver runs the queries.
 //!
-//! The usual result is a [`BackfillTarget`]: a snapshot, and a range of the table's order column.
+//! The usual result is a [`BackfillExtent`]: a snapshot, and a range of the table's order column.
 //! It takes three steps:
 //!
 //! 1. Wait for the table's current writers. A row that they inserted before the publication covered the table reaches no slot, so the
@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::postgres::store::state::{BackfillTarget, State};
+use crate::postgres::store::state::{BackfillExtent, State};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -42,7 +42,7 @@ pub enum SurveyOutcome {
     Blocked(Failure),
     /// A query failed at the given time.
     Failed(Failure, Instant),
-    Target(BackfillTarget),
+    Target(BackfillExtent),
     /// The unprocessed rows have these `digests`, and were committed before `end`. If the slot streams them all, the table
     /// needs no backfill, and its stored progress becomes `progress`, the snapshot that was taken just before the rows were listed.
     Inventory {
@@ -71,7 +71,7 @@ pub struct Survey {
     /// The writers that the survey waits for, and since when. It is `None` until a wait begins.
     writers: Option<(Writers, Instant)>,
     /// The measurement of step 2, which is kept during the second wait.
-    target: Option<BackfillTarget>,
+    target: Option<BackfillExtent>,
 }
 
 /// What the driver does next for a survey.
@@ -182,7 +182,7 @@ impl Survey {
 
     /// Handles a measurement. The one in step 2 starts the second wait, or ends the survey if it found no rows. The one in step 3
     /// completes the target.
-    pub fn on_measured(&mut self, found: BackfillTarget) -> SurveyOutcome {
+    pub fn on_measured(&mut self, found: BackfillExtent) -> SurveyOutcome {
         let Some(target) = self.target.take() else {
             if found.is_empty() {
                 return SurveyOutcome::Target(found);
@@ -194,7 +194,7 @@ impl Survey {
 
         // The writers that have just ended may have rows below the range, so extend it downwards if any rows were found.
         let lowest = found.range.map_or(i64::MAX, |(first, _)| first);
-        SurveyOutcome::Target(BackfillTarget {
+        SurveyOutcome::Target(BackfillExtent {
             range: target.range.map(|(first, last)| (first.min(lowest), last)),
             // This says whether some rows to send have no value in the order column.
             has_unordered: found.has_unordered || target.has_unordered,

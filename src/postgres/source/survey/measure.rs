@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::postgres::client::{Limits, SqlSession, functions};
 use crate::postgres::source::progress::{SurveyOutcome, SurveyRequest};
-use crate::postgres::store::state::BackfillTarget;
+use crate::postgres::store::state::BackfillExtent;
 use crate::postgres::table::page::{MAX_KEPT_VALUE_BYTES, PageLimits, PageQuery, select_rows_sql};
 use crate::postgres::table::{Leftovers, Progress, ServerRun, digest};
 use crate::primitives::failure::Failure;
@@ -56,7 +56,7 @@ impl SurveyRequest {
         &self,
         session: &SqlSession,
         server_run: &ServerRun,
-    ) -> Result<BackfillTarget, Failure> {
+    ) -> Result<BackfillExtent, Failure> {
         let table = &self.table;
         let order = self.table.order_sql().unwrap_or("NULL::bigint".to_owned());
         let leftovers =
@@ -88,7 +88,7 @@ impl SurveyRequest {
 
         // Every transaction that wrote one of these rows has a lower ID.
         let writers_before = found.progress.snapshot.xmax;
-        Ok(BackfillTarget {
+        Ok(BackfillExtent {
             progress: found.progress,
             range: found.first.zip(found.last),
             has_unordered: found.has_unordered,

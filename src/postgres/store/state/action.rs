@@ -2,7 +2,7 @@
 //!
 //! The stored source says whether the relay currently reads the slot or the tables, which can differ from the configured mode.
 
-use super::{BackfillTarget, Source, State, TablePlan};
+use super::{BackfillExtent, Source, State, TablePlan};
 use crate::config::{PostgresConfig, SourceMode};
 use crate::postgres::table::{Catalog, Table};
 
@@ -34,7 +34,7 @@ impl State {
     }
 
     /// Stores the target of a table's backfill. If it has no rows, the backfill is complete at once.
-    pub fn set_backfill_target(&mut self, oid: u32, target: &BackfillTarget) {
+    pub fn set_backfill_target(&mut self, oid: u32, target: &BackfillExtent) {
         let mut target = target.clone();
         // A backfill omits the rows whose status column is neither the configured `unsent` nor `sent` value, but for example `failed`.
         // These *leftovers* may be undelivered, so they must not be marked or deleted. The target is discarded after the backfill, so

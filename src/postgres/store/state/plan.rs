@@ -5,7 +5,7 @@
 //! the session knows, such as the backoff after a failed read, or the unsettled events of a [predecessor](super::replacement).
 
 use super::observe::is_listed;
-use super::{BackfillTarget, Pin, Repair, Source, State, TableEntry};
+use super::{BackfillExtent, Pin, Repair, Source, State, TableEntry};
 use crate::config::{Origin, PostgresConfig};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, Table};
@@ -22,7 +22,7 @@ pub enum TablePlan<'a> {
     /// The table is held while a survey measures the target of its backfill.
     Survey,
     /// The table is held until it has been backfilled up to this target.
-    Backfill(&'a BackfillTarget),
+    Backfill(&'a BackfillExtent),
     /// The table is held until an operator removes the obstacle, and is then backfilled.
     ///
     /// The stream cannot skip new rows and leave them to the backfill: by then they may be deleted or have lost columns, and their commit
@@ -158,7 +158,7 @@ impl<'a> TablePlan<'a> {
     }
 
     /// Returns the target of the table's backfill, if that can run now.
-    pub fn backfill_target(&self) -> Option<&'a BackfillTarget> {
+    pub fn backfill_target(&self) -> Option<&'a BackfillExtent> {
         match self {
             Self::Backfill(target) => Some(*target),
             _ => None,

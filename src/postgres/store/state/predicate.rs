@@ -22,7 +22,7 @@
 //! sees the row's transaction, or if the row's `xmin` is below the horizon.
 
 use super::{
-    BackfillCursor, BackfillPhase, BackfillTarget, InheritedProgress, RoundCursor, Selection,
+    BackfillCursor, BackfillExtent, BackfillPhase, InheritedProgress, RoundCursor, Selection,
     Source, State,
 };
 use crate::postgres::client::{HasSqlState as _, SqlState};
@@ -191,7 +191,7 @@ impl State {
 
     /// Returns the condition for the rows that a backfill sends. These are the unprocessed rows and, if `target.repeats_keys` is
     /// set, all later rows of their keys, so that each key ends on its newest event.
-    pub fn backfill_rows_sql(&self, table: &Table, target: &BackfillTarget) -> String {
+    pub fn backfill_rows_sql(&self, table: &Table, target: &BackfillExtent) -> String {
         let unprocessed = self.unprocessed_sql(table);
         if !target.repeats_keys {
             return unprocessed.to_string();
@@ -342,7 +342,7 @@ impl State {
     }
 }
 
-impl BackfillTarget {
+impl BackfillExtent {
     /// Returns an SQL condition for the rows within the target. Rows without an order value are in it if `has_unordered` is set.
     pub fn rows_sql(&self, table: &Table) -> String {
         let order = BackfillPhase::Ordered.sort_key_sql(table, self);
@@ -355,7 +355,7 @@ impl BackfillTarget {
 impl BackfillPhase {
     /// Returns an SQL condition for the rows that this phase of a backfill reads. The first two phases divide the rows without an
     /// order value by whether their `xmin` precedes the target's progress horizon.
-    pub fn rows_sql(self, table: &Table, target: &BackfillTarget) -> String {
+    pub fn rows_sql(self, table: &Table, target: &BackfillExtent) -> String {
         let order = table.order_sql().unwrap_or("NULL".to_owned());
         match self {
             Self::Stable => {
@@ -367,7 +367,7 @@ impl BackfillPhase {
     }
 
     /// Returns the SQL expression by which this phase sorts its rows.
-    pub fn sort_key_sql(self, table: &Table, target: &BackfillTarget) -> String {
+    pub fn sort_key_sql(self, table: &Table, target: &BackfillExtent) -> String {
         match self {
             Self::Stable => CTID_NUMBER_SQL.to_owned(),
             Self::Recent => {

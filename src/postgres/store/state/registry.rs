@@ -164,7 +164,7 @@ pub struct Pin {
     /// The conditions that limit the backfill. A row must pass all of them.
     pub selections: Vec<Selection>,
     /// The extent of the backfill. It is `None` until that has been measured, and the backfill cannot start before.
-    pub target: Option<BackfillTarget>,
+    pub target: Option<BackfillExtent>,
     /// The progress of the former outbox tables that have become partitions or children of this one. For their rows, it applies
     /// instead of this table's progress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -215,7 +215,7 @@ pub struct Selection {
 
 /// The extent of a backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct BackfillTarget {
+pub struct BackfillExtent {
     /// The progress that the table will have once the backfill is settled.
     pub progress: Progress,
     /// The lowest and highest value of the order column among the rows to send, or `None` if none of them has one.
@@ -312,7 +312,7 @@ impl Pin {
     }
 }
 
-impl BackfillTarget {
+impl BackfillExtent {
     /// Returns the first and last order value that the backfill reads. Later rows are left to the regular streaming or polling,
     /// which has them in commit order. The sabotage removes the upper bound.
     pub fn bounds(&self) -> Option<(i64, i64)> {

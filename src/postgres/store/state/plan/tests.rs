@@ -179,7 +179,7 @@ fn state_with(facts: &[Fact]) -> State {
     } else {
         Repair::Backfill
     };
-    let target = BackfillTarget {
+    let target = BackfillExtent {
         progress: Progress::default(),
         range: Some((1, 9)),
         has_unordered: false,
