@@ -355,7 +355,7 @@ impl Comparison<'_> {
             has_null_payload: row.has_null_payload,
             receipt: ReceiptKey::new(&id, created),
             id_hash: id_hash(&normalize_id_header(&header_id)),
-            group: self.groups.get_or_insert(table_index, &row.event),
+            event_group: self.groups.get_or_insert(table_index, &row.event),
             evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, partition_index)
         };

@@ -88,7 +88,7 @@ pub(super) struct ComparedEvent {
     /// The [`id_hash`] of its ID header, which identifies its record under any topic and key.
     pub(super) id_hash: u32,
     /// The number of the event group.
-    pub(super) group: u32,
+    pub(super) event_group: u32,
     pub(super) evidence: Evidence,
 }
 
@@ -177,7 +177,7 @@ impl ComparedEvent {
             record_time_ms: 0,
             receipt: ReceiptKey::default(),
             id_hash: 0,
-            group: 0,
+            event_group: 0,
             evidence: Evidence::NoReceipt,
         }
     }

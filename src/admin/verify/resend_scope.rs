@@ -32,7 +32,7 @@ pub(super) struct ResendScope {
 pub(super) struct ListedEvent {
     /// The event's identity, which `verify` keeps in memory instead of the ID.
     pub(super) identity: u64,
-    group: u32,
+    event_group: u32,
     /// The event's ID. It is `None` until the final scan of the tables has found the row with this identity.
     pub(super) id: Option<String>,
 }
@@ -61,7 +61,7 @@ impl ResendScope {
         if self.event_count <= MAX_IDS {
             self.listed.push(ListedEvent {
                 identity: event.identity,
-                group: event.group,
+                event_group: event.event_group,
                 id: None,
             });
         } else {
@@ -72,7 +72,7 @@ impl ResendScope {
             Some(time) => CreationPeriod::Between { oldest: time, newest: time },
             None => CreationPeriod::Unknown,
         };
-        let period = self.periods.entry(event.group).or_insert(event_period);
+        let period = self.periods.entry(event.event_group).or_insert(event_period);
         *period = period.union(event_period);
     }
 
@@ -110,7 +110,10 @@ impl ResendScope {
         }
         let mut ids_by_table: BTreeMap<Option<&str>, BTreeSet<&str>> = BTreeMap::new();
         for event in &self.listed {
-            ids_by_table.entry(table_of(event.group)).or_default().insert(event.id.as_deref()?);
+            ids_by_table
+                .entry(table_of(event.event_group))
+                .or_default()
+                .insert(event.id.as_deref()?);
         }
         if ids_by_table.len() > MAX_COMMANDS {
             // There are too many tables, so use one command without `--table`.

@@ -263,10 +263,10 @@ impl MonitorShell {
         due.extend(refreshes.into_iter().map(|(_, topic)| topic));
 
         if self.answers.is_none() {
-            self.answers = self.start_round(due, producers, now);
+            self.answers = self.start_lookup_round(due, producers, now);
         }
         if self.reactivation_answers.is_none() {
-            self.reactivation_answers = self.start_round(reactivated, producers, now);
+            self.reactivation_answers = self.start_lookup_round(reactivated, producers, now);
         }
 
         self.next_scan = now + wait.min(SCAN_INTERVAL);
@@ -274,7 +274,7 @@ impl MonitorShell {
     }
 
     /// Looks up these topics, if there are any, on another thread. That thread wakes the driver for each answer, and when it ends.
-    fn start_round(
+    fn start_lookup_round(
         &mut self,
         due: Vec<Arc<Topic>>,
         producers: &Producers,

@@ -37,7 +37,7 @@ struct InboxState {
     /// How many of the queued events each flush has covered, oldest first. The driver takes the
     /// events of each flush separately, because the relay keeps events that are likely to fail out
     /// of the batches of others. It stays empty without batches.
-    flushed_groups: VecDeque<usize>,
+    flush_sizes: VecDeque<usize>,
     /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
     /// The count covers all reports up to the last opening, and so includes the reset of the closing before it. If the relay
     /// pushed an event and only then took that reset, it would enqueue the event a second time.
@@ -51,19 +51,19 @@ struct InboxState {
 impl InboxState {
     fn flush(&mut self) {
         if self.unflushed_events > 0 {
-            self.flushed_groups.push_back(self.unflushed_events);
+            self.flush_sizes.push_back(self.unflushed_events);
             self.unflushed_events = 0;
         }
     }
 
     /// Deducts up to `max_events` from the count of the oldest flush, and returns how many it has
     /// deducted.
-    fn take_from_oldest_group(&mut self, max_events: usize) -> usize {
-        let Some(group_size) = self.flushed_groups.pop_front() else { return 0 };
-        if group_size > max_events {
-            self.flushed_groups.push_front(group_size - max_events);
+    fn take_from_oldest_flush(&mut self, max_events: usize) -> usize {
+        let Some(flush_size) = self.flush_sizes.pop_front() else { return 0 };
+        if flush_size > max_events {
+            self.flush_sizes.push_front(flush_size - max_events);
         }
-        group_size.min(max_events)
+        flush_size.min(max_events)
     }
 }
 
@@ -116,7 +116,7 @@ impl RequestInbox {
     pub(super) fn take(&self, max_events: usize) -> Vec<(DeliveryId, RoutedEvent)> {
         let mut state = self.state.lock();
         let count = if self.batch_size > 1 {
-            state.take_from_oldest_group(max_events)
+            state.take_from_oldest_flush(max_events)
         } else {
             max_events.min(state.queue.len())
         };
@@ -142,7 +142,7 @@ impl RequestInbox {
         let mut state = self.state.lock();
         state.required_reports = None;
         state.unflushed_events = 0;
-        state.flushed_groups.clear();
+        state.flush_sizes.clear();
         let unsent = state.queue.drain(..).map(|(id, _)| id).collect();
         // The pace has no effect on these sinks, which always have one event in flight per lane.
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);

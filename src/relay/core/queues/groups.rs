@@ -130,7 +130,7 @@ impl FailureGroup {
     pub(super) fn retry_allowance(&self, now: Instant) -> usize {
         if !self.has_recovered() {
             let is_probe_due = self.running_retries == 0 && self.retry_at <= now;
-            return if is_probe_due { self.probes_per_round() } else { 0 };
+            return if is_probe_due { self.probes_per_backoff() } else { 0 };
         }
         match self.cause.failure.scope() {
             // All untried keys may be retried. The others may be at fault, so each needs an early
@@ -150,7 +150,7 @@ impl FailureGroup {
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently()
             // A key whose events were only held in memory leaves the group while they are retried. Adding the running retries counts it.
-            && self.key_count + self.running_retries > self.probes_per_round()
+            && self.key_count + self.running_retries > self.probes_per_backoff()
     }
 
     pub(super) fn keys_fail_independently(&self) -> bool {
@@ -161,7 +161,7 @@ impl FailureGroup {
         !self.waiting.is_empty() && (self.retry_allowance(now) > 0 || self.retries_each_key())
     }
 
-    fn probes_per_round(&self) -> usize {
+    fn probes_per_backoff(&self) -> usize {
         if self.cause.failure.is_caused_by_event() { INVALID_EVENT_PROBES } else { 1 }
     }
 
