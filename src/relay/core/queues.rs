@@ -247,7 +247,7 @@ impl Queues {
     }
 
     /// Converts a time to the compact form that each key's backoff stores.
-    fn ticks(&self, now: Instant) -> backoff::Ticks {
+    fn ticks(&self, now: Instant) -> backoff::Deciseconds {
         ticks(now - self.started_at.unwrap_or(now))
     }
 

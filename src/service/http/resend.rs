@@ -40,6 +40,8 @@ pub(super) struct ResendBody {
     since: Option<String>,
     until: Option<String>,
     all: bool,
+    /// Whether to resend only the selected events (`--only`), without the later events of their
+    /// keys.
     only: bool,
     rate: Option<NonZeroU32>,
     dry_run: bool,

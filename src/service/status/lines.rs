@@ -32,7 +32,7 @@ pub use slot::slot_summary;
 /// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
 pub fn status_lines(status: &StatusSnapshot, previous: Option<&StatusSnapshot>) -> Vec<StatusLine> {
     let mut lines = opening_lines(status);
-    // The warnings are among the `monitor` lines.
+    // `Section::Warnings` is left out here, because `slot::lines` adds the warnings below.
     for section in [Section::Problems, Section::Gaps, Section::Parked] {
         lines.extend(status.attention_in(section).flat_map(entry_lines));
         lines.extend(omitted_line(status, section));

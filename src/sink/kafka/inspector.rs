@@ -92,7 +92,7 @@ fn prefetch_reactivated(
     producer: &Weak<Producer>,
     topics: &[Arc<Topic>],
 ) -> HashMap<String, Lookup> {
-    let reactivated = topics.iter().filter(|topic| topic.gate() == Gate::Stale).count();
+    let reactivated = topics.iter().filter(|topic| topic.gate() == Gate::NeedsLookup).count();
     if reactivated > MAX_SEPARATE_REACTIVATIONS
         && let Some(producer) = producer.upgrade()
         && let Ok(metadata) =

@@ -5,18 +5,18 @@
 //!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
-//! | `Unknown`, `Stale`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
+//! | `Unknown`, `NeedsLookup`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
 //! | `Unknown`, `Closed` | A lookup is refused | Unchanged | It is blocked |
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
 //! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition suspended, and the producers replaced |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with the error code `NO_PROGRESS` |
 //! | `Open` | A partition waits only because its leader is busy with others | `Open` | None, because the pool may relieve that by adding producers |
 //! | `Open` | A suspended partition has recovered | `Open` | Its lane is announced |
-//! | `Open` | It is healthy and idle | `Stale` | It is [retired](retirement) until its next event |
+//! | `Open` | It is healthy and idle | `NeedsLookup` | It is [retired](retirement) until its next event |
 //! | `Open` | It is missing, with nothing in flight | `Unknown` | It is retired, and the producers are replaced |
 //! | Any | It has a problem, but no event for a long time | `Unknown` | It is retired and unblocked |
-//! | `Stale`, `Unknown` | A lookup finds another partition count | `Open`, after any replacement of the producers | The count is adopted and announced |
-//! | `Stale` | A lookup is refused | `Unknown` | The producers are replaced |
+//! | `NeedsLookup`, `Unknown` | A lookup finds another partition count | `Open`, after any replacement of the producers | The count is adopted and announced |
+//! | `NeedsLookup` | A lookup is refused | `Unknown` | The producers are replaced |
 //!
 //! Whenever a lane with events in flight stops accepting events, the producers are replaced too, so that the relay gets those events back.
 //! Whenever a lane accepts events again, it is announced, because the relay would otherwise leave its events queued.

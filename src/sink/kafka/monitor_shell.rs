@@ -232,7 +232,7 @@ impl MonitorShell {
         self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
     }
 
-    /// Starts one lookup round for the reactivated (`Stale`) topics, and one for all other topics
+    /// Starts one lookup round for the reactivated (`NeedsLookup`) topics, and one for all other topics
     /// that are due. Either is skipped while the previous round of its kind is running. Returns the
     /// time until the next lookup is due.
     fn start_lookups(&mut self, producers: &Producers, now: Instant) -> Duration {
@@ -247,7 +247,7 @@ impl MonitorShell {
             let due_at = self.monitor.next_lookup(&state, is_connected, now);
             if due_at > now {
                 wait = wait.min(due_at - now);
-            } else if state.tracker.gate == Gate::Stale {
+            } else if state.tracker.gate == Gate::NeedsLookup {
                 reactivated.push(Arc::clone(topic));
             } else if state.tracker.gate == Gate::Open && !state.has_problem(now) {
                 refreshes.push((state.tracker.last_lookup(), Arc::clone(topic)));

@@ -130,7 +130,7 @@ impl TopicState {
 
     /// Whether the topic is new or was retired, and no lookup has opened it since.
     pub(super) fn awaits_lookup(&self) -> bool {
-        matches!(self.tracker.gate, Gate::Unknown | Gate::Stale)
+        matches!(self.tracker.gate, Gate::Unknown | Gate::NeedsLookup)
     }
 
     /// Returns whether the relay may send events to this partition now. If not, its lane is announced when that changes.

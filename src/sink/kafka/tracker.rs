@@ -4,10 +4,10 @@
 //! partitions' counters. A *closure* is a change of the gate to `Closed`.
 //!
 //! ```text
-//!  Unknown, Stale or Closed ── a lookup finds the topic ──────▶ Open
-//!  Open ── a broker rejects a lookup or all writes ───────────▶ Closed
-//!  Open ── the topic is healthy and idle ─────────────────────▶ Stale
-//!  Any ─── the topic is idle, and deleted or has a problem ───▶ Unknown
+//!  Unknown, NeedsLookup or Closed ── a lookup finds the topic ───▶ Open
+//!  Open ── a broker rejects a lookup or all writes ──────────────▶ Closed
+//!  Open ── the topic is healthy and idle ────────────────────────▶ NeedsLookup
+//!  Any ─── the topic is idle, and deleted or has a problem ──────▶ Unknown
 //! ```
 
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub(super) enum Gate {
     /// The topic accepts events.
     Open,
     /// The topic was open until it was retired. It needs a lookup before its next event.
-    Stale,
+    NeedsLookup,
     /// The topic is missing, or rejects all of the sink's writes.
     Closed,
 }

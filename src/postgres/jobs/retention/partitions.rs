@@ -57,8 +57,10 @@ pub(super) struct CleanablePartition {
     pub(super) oid: u32,
     /// The qualified name, quoted for SQL.
     pub(super) name: String,
-    /// Whether this is the default partition, which takes the rest of the rows: those that fit no day's partition. It is never dropped.
-    pub(super) is_rest: bool,
+    /// Whether this is the default partition, which takes the rows that fit no day's partition. It
+    /// is never dropped.
+    #[serde(rename = "is_rest")]
+    pub(super) is_default: bool,
     /// The inclusive lower bound. The default partition has no bounds.
     since: Option<String>,
     /// The exclusive upper bound.

@@ -51,7 +51,7 @@ const TIMEOUT_SHRINK_FACTOR: u64 = 8;
 
 /// A scan in progress over a table or one of its partitions.
 #[derive(Debug)]
-pub(super) struct Sweep {
+pub(super) struct DeletionScan {
     /// Selects the expired rows.
     scan: BlockScan,
     /// The table's name, quoted for SQL.
@@ -83,7 +83,7 @@ pub(super) struct ExpiredRowCounts {
     /// The rows that can be deleted. After a DELETE, this counts those that were.
     pub(super) deletable: u64,
     pub(super) unprocessed: u64,
-    /// One count for each condition in [`Sweep::needed`]. A row can be part of several counts.
+    /// One count for each condition in [`DeletionScan::needed`]. A row can be part of several counts.
     pub(super) needed: Vec<u64>,
     pub(super) with_other_status: u64,
     /// The rows of a framework's unfinished work.
@@ -127,7 +127,7 @@ enum SweepOutcome {
     Busy,
 }
 
-impl Sweep {
+impl DeletionScan {
     /// Prepares a sweep of `files`, each of which is a partition or an unpartitioned table. `part` is the condition that selects
     /// their rows from the whole table.
     pub(super) fn new(

@@ -14,7 +14,7 @@ use tracing::debug;
 use super::partitions::CleanablePartition;
 use super::proof::ReceiptProof;
 use super::readers::TableReader;
-use super::sweep::{ExpiredRowCounts, Sweep};
+use super::sweep::{DeletionScan, ExpiredRowCounts};
 use super::table::{CleanedTable, CleaningMethod};
 use super::transaction::OldestTransaction;
 use crate::config::{PostgresConfig, SourceMode};
@@ -64,7 +64,7 @@ struct PlannedPart {
 /// The part that is being swept.
 #[derive(Debug)]
 struct CleaningPart {
-    sweep: Sweep,
+    sweep: DeletionScan,
     partition_to_drop: Option<CleanablePartition>,
     found: ExpiredRowCounts,
 }
@@ -116,8 +116,7 @@ impl Cleaning {
                 let mut parts = Vec::new();
                 for partition in partitions {
                     let mut part = PlannedPart::deleting_rows(session, &table, &partition).await?;
-                    let is_default_partition = partition.is_rest;
-                    if !is_default_partition {
+                    if !partition.is_default {
                         part.partition_to_drop = Some(partition);
                     }
                     parts.push(part);
@@ -220,8 +219,13 @@ impl Cleaning {
 
     fn next_part(&mut self) -> Option<CleaningPart> {
         let PlannedPart { rows, files, partition_to_drop } = self.planned.pop_front()?;
-        let sweep =
-            Sweep::new(&self.table, &self.readers, self.proof.kept_rows(&self.table), &rows, files);
+        let sweep = DeletionScan::new(
+            &self.table,
+            &self.readers,
+            self.proof.kept_rows(&self.table),
+            &rows,
+            files,
+        );
         Some(CleaningPart { sweep, partition_to_drop, found: ExpiredRowCounts::default() })
     }
 

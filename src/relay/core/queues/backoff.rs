@@ -14,7 +14,7 @@ use crate::primitives::backoff::BackoffPolicy;
 const MAX_LEVEL: u8 = 6;
 
 /// Tenths of a second since the session began. An `Instant` per key would take four times the memory.
-pub(super) type Ticks = u32;
+pub(super) type Deciseconds = u32;
 
 /// The backoff of one key. The default value is that of an untried key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(super) struct KeyBackoff {
     /// The level is 0 for an untried key.
     level: u8,
     /// When the backoff ends. It is 0 for a key that was restored from the store, which may be retried at once.
-    pub(super) due: Ticks,
+    pub(super) due: Deciseconds,
 }
 
 /// The waiting keys of one group. All keys of a level have the same delay, so each list is ordered by due time.
@@ -41,7 +41,7 @@ impl KeyBackoff {
     ///
     /// The level is derived from the age instead of being counted up in memory. The time of the first failure is stored
     /// with a parked event, so a restart does not reset the level.
-    pub(super) fn new(age: Option<Duration>, policy: BackoffPolicy, now: Ticks) -> Self {
+    pub(super) fn new(age: Option<Duration>, policy: BackoffPolicy, now: Deciseconds) -> Self {
         let delay = |doublings: u8| policy.delay(u32::from(doublings));
         let Some(age) = age else {
             return Self { level: 0, due: now.saturating_add(ticks(delay(0))) };
@@ -96,11 +96,11 @@ impl WaitingKeys {
     pub(super) fn pop(
         &mut self,
         is_probe: bool,
-        due_time: impl Fn(&QueueId) -> Ticks,
+        due_time: impl Fn(&QueueId) -> Deciseconds,
     ) -> Option<QueueId> {
         if self.untried.is_empty() {
             // At the latest possible time, every backoff has ended.
-            return self.pop_due(Ticks::MAX, due_time);
+            return self.pop_due(Deciseconds::MAX, due_time);
         }
         self.prefers_new = !self.prefers_new;
         if is_probe && self.prefers_new {
@@ -111,7 +111,10 @@ impl WaitingKeys {
     }
 
     /// Removes the failed key whose backoff ends first, even if it has not ended yet.
-    pub(super) fn pop_failed(&mut self, due_time: impl Fn(&QueueId) -> Ticks) -> Option<QueueId> {
+    pub(super) fn pop_failed(
+        &mut self,
+        due_time: impl Fn(&QueueId) -> Deciseconds,
+    ) -> Option<QueueId> {
         let lists = self.failed.iter_mut().filter(|list| !list.is_empty());
         lists.min_by_key(|list| list.front().map(&due_time))?.pop_front()
     }
@@ -119,8 +122,8 @@ impl WaitingKeys {
     /// Removes a key whose backoff has ended. It alternates between a new key, from the lowest level, and the most overdue one.
     pub(super) fn pop_due(
         &mut self,
-        now: Ticks,
-        due_time: impl Fn(&QueueId) -> Ticks,
+        now: Deciseconds,
+        due_time: impl Fn(&QueueId) -> Deciseconds,
     ) -> Option<QueueId> {
         let lists = [&mut self.untried].into_iter().chain(&mut self.failed);
         let mut due_lists = lists.filter_map(|list| {
@@ -137,8 +140,8 @@ impl WaitingKeys {
     }
 }
 
-pub(super) fn ticks(duration: Duration) -> Ticks {
-    Ticks::try_from(duration.as_millis() / 100).unwrap_or(Ticks::MAX)
+pub(super) fn ticks(duration: Duration) -> Deciseconds {
+    Deciseconds::try_from(duration.as_millis() / 100).unwrap_or(Deciseconds::MAX)
 }
 
 #[cfg(test)]
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
     use crate::outbox::Place;
 
-    fn backoff(age_seconds: u64, now: Ticks) -> KeyBackoff {
+    fn backoff(age_seconds: u64, now: Deciseconds) -> KeyBackoff {
         let policy =
             BackoffPolicy { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
         KeyBackoff::new(Some(Duration::from_secs(age_seconds)), policy, now)

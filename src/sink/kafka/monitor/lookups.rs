@@ -77,7 +77,7 @@ impl TopicMonitor {
                 // An unused topic has been deleted. Have it retired, so that the sink neither reports it as missing nor creates it again.
                 topic.state.usage = TopicUsage::Deleted;
             }
-            (Gate::Stale, Lookup::Refused(_)) => {
+            (Gate::NeedsLookup, Lookup::Refused(_)) => {
                 // The topic may have been deleted while it was retired, and if the sink is configured to create topics, the next lookup does so.
                 // The current producers would continue with the old topic's sequence numbers, so they must be replaced.
                 topic.state.tracker.enter_gate(Gate::Unknown, now);
@@ -182,7 +182,7 @@ impl TopicMonitor {
         // A new count moves keys to other partitions. An active topic may have events in flight, so it keeps its count until the relay's
         // next session. A retired topic has none, and can switch now.
         //
-        // `awaits_lookup` means that the gate is `Unknown` or `Stale`, so the topic is either new or returning from retirement. It cannot
+        // `awaits_lookup` means that the gate is `Unknown` or `NeedsLookup`, so the topic is either new or returning from retirement. It cannot
         // be new here, because it already had a partition count.
         let was_retired = topic.state.awaits_lookup();
         if was_retired {

@@ -76,7 +76,7 @@ impl TopicMonitor {
             && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));
         if is_healthy {
-            self.retire(topic, Gate::Stale, now);
+            self.retire(topic, Gate::NeedsLookup, now);
         } else if idle_time >= BLOCKED_IDLE_TIMEOUT {
             self.retire(topic, Gate::Unknown, now);
         } else if let TopicUsage::Idle { has_asked_relay, .. } = &mut topic.state.usage
@@ -100,7 +100,7 @@ impl TopicMonitor {
         self.retired_in_producers.clear();
     }
 
-    /// Stops monitoring the topic, unblocks it, and sets its gate to `gate`, which is `Stale` or `Unknown`.
+    /// Stops monitoring the topic, unblocks it, and sets its gate to `gate`, which is `NeedsLookup` or `Unknown`.
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
         topic.state.tracker.enter_gate(gate, now);
@@ -111,8 +111,8 @@ impl TopicMonitor {
 
         // If an event for this topic still waits in the relay, the relay must offer it to the sink, because only an event ends the
         // retirement. The relay offers events by itself in lanes that were accepting them. That covers all lanes of a healthy topic, whose
-        // gate is now `Stale`. The lanes of any other topic must be announced.
-        let were_all_lanes_open = gate == Gate::Stale;
+        // gate is now `NeedsLookup`. The lanes of any other topic must be announced.
+        let were_all_lanes_open = gate == Gate::NeedsLookup;
         let mut reports = if were_all_lanes_open { Vec::new() } else { topic.lane_announcements() };
         // The sink may just have declined an event because the topic is no longer open. `Report::Room` makes the relay offer it again.
         reports.push(Report::Room);
