@@ -33,6 +33,10 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `--init` waits before it retries after a transient failure.
 const INIT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// Turns on [`Options::awaits_recovery`]. Unlike a flag or a setting, a variable does not keep an
+/// earlier release from starting after a rollback.
+const STAY_HALTED_VARIABLE: &str = "PGOUTBOX_STAY_HALTED";
+
 const EXAMPLES: &str = "\
 SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in-flight events.
 SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
@@ -112,8 +116,19 @@ fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> 
     }
 
     let setup = arguments.init.then(|| init_options(arguments.create_table, arguments.existing));
+    let options = Options { awaits_recovery: read_stay_halted()?, ..options };
     let trial = None;
     start(config, options, setup, trial)
+}
+
+fn read_stay_halted() -> Result<bool, Failure> {
+    let value = std::env::var_os(STAY_HALTED_VARIABLE).unwrap_or_default();
+    match value.to_string_lossy().to_ascii_lowercase().as_str() {
+        "true" | "1" => Ok(true),
+        "false" | "0" | "" => Ok(false),
+        _ => Err(Failure::configuration(format!("`{STAY_HALTED_VARIABLE}` has an invalid value"))
+            .fix("set it to `true` or `false`")),
+    }
 }
 
 /// Discovers the outbox at `url`, runs a relay for it, and finally reports what that leaves behind.
@@ -215,7 +230,14 @@ async fn run_relay(
                 request = control_requests.recv() => if request == Some(ControlRequest::Stop) {
                     return Ok(());
                 },
-                done = &mut init => break done?,
+                done = &mut init => match done {
+                    // The relay finds this failure again, and reports it until it is repaired.
+                    Err(failure) if relay.halts_on(&failure) => {
+                        warn!(%failure, "the setup is incomplete; it is repeated at the next start");
+                        break;
+                    }
+                    done => break done?,
+                },
             }
         }
     }

@@ -53,6 +53,8 @@ struct Parts {
     fix: Option<String>,
     /// See [`Failure::with_held_column`].
     held_column: Option<String>,
+    /// See [`Failure::repaired_by_recovery`].
+    needs_recovery: bool,
     /// What a sink knows about a failed delivery, such as whether the event or its destination is at fault.
     delivery: Classification,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -78,6 +80,7 @@ impl Failure {
                 code: None,
                 fix: None,
                 held_column: None,
+                needs_recovery: false,
                 delivery: Classification::default(),
                 source: None,
             }),
@@ -131,6 +134,17 @@ impl Failure {
 
     pub fn held_column(&self) -> Option<&str> {
         self.parts.held_column.as_deref()
+    }
+
+    /// Records that `pgoutbox recover` repairs this failure, as it does a lost slot.
+    #[must_use]
+    pub fn repaired_by_recovery(mut self) -> Self {
+        self.parts.needs_recovery = true;
+        self
+    }
+
+    pub fn needs_recovery(&self) -> bool {
+        self.parts.needs_recovery
     }
 
     /// Sets the underlying error, which is displayed after the message.

@@ -2,7 +2,8 @@
 //! them. The service creates a new [`Relay`] at startup and for each reload.
 //!
 //! Before the first session, a failure that needs an operator ends the process. Afterwards it halts the relay, which
-//! keeps retrying and resumes automatically once the cause is fixed.
+//! keeps retrying and resumes automatically once the cause is fixed. [`Options::awaits_recovery`]
+//! makes an exception for a lost slot.
 //!
 //! The *pipeline* is the state that outlives a session, such as the sinks (in its field `dispatch`), the router and the
 //! window. A *setback* is a failure that is likely to recur at the same position of the stream. Reconnecting does not prove
@@ -64,6 +65,9 @@ pub struct Options {
     pub journal: Journal,
     /// IDs of events to skip if they are undeliverable (`run --skip`).
     pub skip: Vec<String>,
+    /// Whether a failure at startup that `pgoutbox recover` repairs halts the relay instead of
+    /// ending the process. Its alerts then fire, and its container stays up for that command.
+    pub awaits_recovery: bool,
 }
 
 /// A relay with one configuration. `B` is the backend for its kind of database.
@@ -98,6 +102,8 @@ pub struct Relay<B> {
     /// Whether this relay has run a session, or replaces another relay after a reload. From then on, a failure that needs
     /// an operator halts the relay instead of ending the process.
     has_streamed: bool,
+    /// See [`Options::awaits_recovery`].
+    awaits_recovery: bool,
     /// Whether this instance has passed a test of its brokers. It reports the state `standby` only afterwards, because it
     /// might otherwise be unable to deliver when it takes over.
     readiness: Readiness,
@@ -141,6 +147,7 @@ impl<B: Backend> Relay<B> {
             sink_failure: None,
             resumes_pressure: false,
             has_streamed: options.is_reload,
+            awaits_recovery: options.awaits_recovery,
             schemas: Arc::default(),
             readiness: Readiness::default(),
             request_sender,
@@ -155,6 +162,12 @@ impl<B: Backend> Relay<B> {
     /// The handle for operator requests.
     pub fn request_sender(&self) -> RequestSender {
         self.request_sender.clone()
+    }
+
+    /// Whether `failure`, which needs an operator, halts this relay instead of ending the process.
+    pub fn halts_on(&self, failure: &Failure) -> bool {
+        let awaits_recovery = self.awaits_recovery && failure.needs_recovery();
+        (self.has_streamed || awaits_recovery) && self.config.on_halt != OnHalt::Exit
     }
 
     /// Runs until `stop` is requested.
@@ -333,7 +346,7 @@ impl<B: Backend> Relay<B> {
             return Ok(RETRY_BACKOFF);
         }
 
-        if !self.has_streamed || self.config.on_halt == OnHalt::Exit {
+        if !self.halts_on(&failure) {
             return Err(failure);
         }
         error!(%failure, fix = failure.known_fix().unwrap_or(""), "halted");

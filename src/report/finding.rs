@@ -42,6 +42,9 @@ pub struct Finding {
     /// The [held column](Failure::with_held_column), if the finding follows from a column hold.
     #[serde(skip)]
     pub held_column: Option<String>,
+    /// See [`Failure::repaired_by_recovery`].
+    #[serde(skip)]
+    pub needs_recovery: bool,
 }
 
 /// A fix as data. The backend turns it into instructions for one server.
@@ -87,7 +90,9 @@ impl Finding {
         let message = rest.unwrap_or(&message).to_owned();
         let fix = failure.known_fix().map(str::to_owned);
         let held_column = failure.held_column().map(str::to_owned);
-        Self { fix, held_column, class: failure.class(), ..Self::error(subject, message) }
+        let class = failure.class();
+        let needs_recovery = failure.needs_recovery();
+        Self { fix, held_column, class, needs_recovery, ..Self::error(subject, message) }
     }
 
     /// Creates an error from a failure whose message begins with its subject, as in "slot `orders` is gone". The subject is
@@ -111,7 +116,16 @@ impl Finding {
         let subject = subject.into();
         let message = message.into();
         let class = FailureClass::Fixable;
-        Self { severity, subject, message, fix: None, remedy: None, class, held_column: None }
+        Self {
+            severity,
+            subject,
+            message,
+            fix: None,
+            remedy: None,
+            class,
+            held_column: None,
+            needs_recovery: false,
+        }
     }
 
     #[must_use]
@@ -141,7 +155,10 @@ impl Finding {
     }
 
     pub fn to_failure(&self) -> Failure {
-        let failure = Failure::new(self.class, self.sentence());
+        let mut failure = Failure::new(self.class, self.sentence());
+        if self.needs_recovery {
+            failure = failure.repaired_by_recovery();
+        }
         match &self.fix {
             Some(fix) => failure.fix(fix.clone()),
             None => failure,

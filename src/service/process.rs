@@ -247,7 +247,12 @@ async fn run_until_stop_or_reload(
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
     // The next relay inherits the journal, which is the web UI's history, and `skip`, the event IDs given to `run --skip`.
-    let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
+    let options = Options {
+        is_reload: true,
+        journal: journal.clone(),
+        skip: relay.skip.clone(),
+        ..Options::default()
+    };
     let _background_jobs =
         relay.backend.start_background_jobs(config, Arc::clone(&metrics), relay.status());
     let start_reload = || {

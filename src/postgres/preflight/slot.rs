@@ -219,7 +219,7 @@ async fn unusable_slot_failure(
         "slot `{name}` is lost ({reason}; wal_status {status}): it was confirmed up to \
          {position}; {unprocessed}"
     ));
-    Ok(Some(lost.fix(unprocessed.fix())))
+    Ok(Some(lost.fix(unprocessed.fix()).repaired_by_recovery()))
 }
 
 /// Returns a failure unless the slot is a persistent pgoutput slot of `database`, without two-phase decoding.

@@ -123,7 +123,7 @@ async fn untrusted_state_failure(
             "if this is a staging copy, send only new events: `{RECOVER} --skip --discard-pending{shard_option}`"
         ));
     }
-    Ok(Failure::definite(message).fix(choices.join("; ")))
+    Ok(Failure::definite(message).fix(choices.join("; ")).repaired_by_recovery())
 }
 
 /// Builds the failure for a slot that no longer exists. `timeline` is the server's current one.
@@ -148,4 +148,5 @@ fn lost_slot_failure(
         row.slot, row.system_identifier
     ))
     .fix(unprocessed.fix())
+    .repaired_by_recovery()
 }
