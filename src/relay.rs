@@ -34,5 +34,5 @@ mod driver;
 mod standby;
 mod supervisor;
 
-pub use stop::StopSignal;
+pub use stop::{StopRequest, StopSignal};
 pub use supervisor::{Options, Relay};

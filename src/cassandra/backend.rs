@@ -35,14 +35,16 @@ use crate::relay::source::Source as _;
 /// How often to check a lease or lock that another process holds.
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
+/// The owner ID with which this process last tried to take a lease. If the lease still has that
+/// owner, the process can take it again without waiting for it to expire. It belongs to the
+/// process, because a reload replaces the backend.
+static LAST_OWNER: parking_lot::Mutex<Option<String>> = parking_lot::Mutex::new(None);
+
 #[derive(Debug)]
 pub struct Cassandra {
     pub config: CassandraConfig,
     /// Detects that another instance has stopped renewing the lease.
     expiry: LeaseExpiry,
-    /// The owner ID with which this process last tried to take the lease. If the lease still has that owner, the process
-    /// can take it again without waiting for it to expire.
-    last_owner: Option<String>,
     /// Identifies the locks that this process has taken. It is kept across sessions.
     locks: OwnLocks,
 }
@@ -130,12 +132,7 @@ impl Backend for Cassandra {
 impl Cassandra {
     /// Creates the backend without connecting to the cluster.
     pub fn new(config: &CassandraConfig) -> Self {
-        Self {
-            config: config.clone(),
-            expiry: LeaseExpiry::default(),
-            last_owner: None,
-            locks: OwnLocks::default(),
-        }
+        Self { config: config.clone(), expiry: LeaseExpiry::default(), locks: OwnLocks::default() }
     }
 
     /// Stands by until the lease can be taken, and returns it with the progress that it stores.
@@ -148,9 +145,10 @@ impl Cassandra {
             // `own_state` is this shard's partition of the state table.
             let row = connected.read_lease(&connected.own_state()).await?;
             // The lease can be taken if it is released or expired, or if it still belongs to this process.
-            if self.expiry.is_free(&row) || row.owner == self.last_owner {
+            let is_own = row.owner == *LAST_OWNER.lock();
+            if self.expiry.is_free(&row) || is_own {
                 let mut lease = Lease::for_takeover(connected.own_state(), &row);
-                self.last_owner = lease.owner().map(str::to_owned);
+                *LAST_OWNER.lock() = lease.owner().map(str::to_owned);
                 // The field `lease` is how long the lease lasts.
                 let progress = Progress { lease: self.config.lease, ..row.progress };
                 match lease.save(&progress).await {

@@ -30,6 +30,7 @@ mod keeper;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -89,6 +90,8 @@ pub struct CassandraSource {
     confirmed: watch::Sender<Position>,
     /// Receives the failure that stops reading. It is `None` once `ended` has returned.
     failure: Option<oneshot::Receiver<Failure>>,
+    /// Tells the task whether to keep the lease when the session ends.
+    keeps_lease: Arc<AtomicBool>,
     task: JoinHandle<Result<(), Failure>>,
 }
 
@@ -132,9 +135,16 @@ impl CassandraSource {
         let resender = Resender::new(Redirect::new(context.config, orders));
         let reader = Reader::new(feed, context, relay_state, sent_log, starts, resender);
 
-        let session = Session { connected, locks, ledger: Arc::clone(&ledger), confirmations };
+        let keeps_lease = Arc::new(AtomicBool::new(false));
+        let session = Session {
+            connected,
+            locks,
+            ledger: Arc::clone(&ledger),
+            confirmations,
+            keeps_lease: Arc::clone(&keeps_lease),
+        };
         let task = tokio::spawn(session.run(reader, keeper, failed));
-        (Self { ledger, confirmed, failure: Some(failure), task }, batches)
+        (Self { ledger, confirmed, failure: Some(failure), keeps_lease, task }, batches)
     }
 }
 
@@ -170,6 +180,10 @@ impl Source for CassandraSource {
         None
     }
 
+    async fn keep_for_next_session(&mut self) {
+        self.keeps_lease.store(true, Ordering::SeqCst);
+    }
+
     async fn finish(self) -> Result<(), Failure> {
         drop(self.confirmed);
         self.task
@@ -187,6 +201,7 @@ struct Session {
     locks: OwnLocks,
     ledger: SharedLedger,
     confirmations: watch::Receiver<Position>,
+    keeps_lease: Arc<AtomicBool>,
 }
 
 impl Session {
@@ -218,6 +233,9 @@ impl Session {
             let progress = self.ledger.lock().stored_progress.clone();
             // A failure is ignored, because an unreleased lock only delays the next lease holder until it expires.
             drop(lock_table.release(&self.locks, &progress).await);
+            if self.keeps_lease.load(Ordering::SeqCst) {
+                return Ok(());
+            }
             keeper.release_lease().await
         };
         timeout(CLOSE_TIMEOUT, close)

@@ -20,7 +20,7 @@ use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
 use super::resend::Resender;
 use super::source::{Batch, Source};
-use super::stop::StopSignal;
+use super::stop::{StopRequest, StopSignal};
 use super::store::{Store, StoreAnswer};
 use crate::config::SinkConfig;
 use crate::outbox::Position;
@@ -278,6 +278,16 @@ impl<'a, S: Source> Driver<'a, S> {
         let final_position = self.source.close().await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
+
+        // A standby may have another configuration, and does not know which events of a backfill
+        // the stream will repeat.
+        let keeps_stream = match self.channels.stop.request() {
+            Some(request) => request == StopRequest::KeepStream,
+            None => reopens,
+        };
+        if keeps_stream {
+            self.source.keep_for_next_session().await;
+        }
 
         let confirmed = self.effects.confirm;
         match self.source.finish().await {

@@ -111,6 +111,11 @@ pub trait Source {
     /// position, so that the relay can wait for that change and confirm it before finishing.
     async fn close(&mut self) -> Option<Position>;
 
+    /// Keeps other instances from taking the stream for a short time after `finish`, because this
+    /// process will open the next session. Call it after `close`. If it fails, any instance may
+    /// take the stream.
+    async fn keep_for_next_session(&mut self);
+
     /// Stores the confirmed position and disconnects. After an error, the position may not be stored.
     async fn finish(self) -> Result<(), Failure>;
 

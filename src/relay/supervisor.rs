@@ -93,12 +93,8 @@ pub struct Relay<B> {
     sink_reports: Arc<Notify>,
     /// The sinks that have started so far. They move into the pipeline once all of them are running.
     started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
-    /// Why the last attempt to start a sink failed.
+    /// Why the last attempt to start a sink failed, or why a reload found its broker unreachable.
     sink_failure: Option<Failure>,
-    /// Whether the relay that this one replaces was under *pressure*: it had exceeded its WAL budget, the slot lag above which waiting
-    /// events are parked. A relay whose only broker is unreachable normally delays its start until that budget is exceeded, and then
-    /// starts without the broker in order to park events. If this is set, it does not wait for the budget a second time.
-    resumes_pressure: bool,
     /// Whether this relay has run a session, or replaces another relay after a reload. From then on, a failure that needs
     /// an operator halts the relay instead of ending the process.
     has_streamed: bool,
@@ -145,7 +141,6 @@ impl<B: Backend> Relay<B> {
             sink_reports: Arc::default(),
             started_sinks: Vec::new(),
             sink_failure: None,
-            resumes_pressure: false,
             has_streamed: options.is_reload,
             awaits_recovery: options.awaits_recovery,
             schemas: Arc::default(),

@@ -182,6 +182,10 @@ impl Source for AnySource {
         either!(self, source => source.close().await)
     }
 
+    async fn keep_for_next_session(&mut self) {
+        either!(self, source => Box::pin(source.keep_for_next_session()).await);
+    }
+
     /// Stores the confirmed position, and disconnects.
     async fn finish(self) -> Result<(), Failure> {
         either!(self, source => source.finish().await)

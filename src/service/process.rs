@@ -28,7 +28,7 @@ use crate::config::{Config, ConfigFile, WatchedFile};
 use crate::net::otlp::SpanExport;
 use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
-use crate::relay::{Options, Relay, StopSignal};
+use crate::relay::{Options, Relay, StopRequest, StopSignal};
 
 /// How often to check the files that the configuration references, such as secrets, for changes.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -269,7 +269,7 @@ async fn run_until_stop_or_reload(
     let mut file_check_delay = FILE_CHECK_INTERVAL;
 
     loop {
-        let is_draining = *stop_requested.borrow();
+        let is_draining = stop_requested.borrow().is_some();
         let may_reload = pending_reload.is_none() && !is_draining;
         tokio::select! {
             biased;
@@ -278,7 +278,7 @@ async fn run_until_stop_or_reload(
                 ControlRequest::Stop => {
                     pending_reload = None;
                     successor = None;
-                    stop_requested.send_replace(true);
+                    stop_requested.send_replace(Some(StopRequest::ReleaseStream));
                 }
                 ControlRequest::Reload => {
                     reloads.request();
@@ -304,8 +304,8 @@ async fn run_until_stop_or_reload(
                         info!("new configuration validated; draining in-flight events before \
                              applying it");
                         journal.log_activity(Tone::Plain, "new configuration validated");
+                        stop_requested.send_replace(Some(stop_for_reload(config, &ready.relay.config)));
                         successor = Some(ready);
-                        stop_requested.send_replace(true);
                     }
                     Err(Refusal { failure, line, file_digest }) => {
                         reloads.record_refused(failure.clone(), line, file_digest);
@@ -318,6 +318,16 @@ async fn run_until_stop_or_reload(
                 }
             }
         }
+    }
+}
+
+/// Returns how the relay of `running` stops for that of `next`, which may read another stream.
+fn stop_for_reload(running: &Config, next: &Config) -> StopRequest {
+    let slot = |config: &Config| config.source.postgres().and_then(|source| source.slot.clone());
+    if slot(running) == slot(next) && running.source.group() == next.source.group() {
+        StopRequest::KeepStream
+    } else {
+        StopRequest::ReleaseStream
     }
 }
 
@@ -371,8 +381,6 @@ async fn prepare_relay(
         }
         _ => None,
     };
-    // If there are several sinks, this starts them while the current relay still delivers. Starting an unreachable sink takes time,
-    // during which the healthy sinks would otherwise get no events.
     next.connect_early().await?;
     Ok(PreparedRelay { relay: next, listener, certificate, file_digest })
 }

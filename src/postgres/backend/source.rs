@@ -80,6 +80,14 @@ impl Source for PostgresSource {
         }
     }
 
+    async fn keep_for_next_session(&mut self) {
+        match self {
+            Self::Wal(wal, _) => wal.take_lease().await,
+            Self::Table(table, _) => table.keep_lease(),
+            Self::Preview(_) => {}
+        }
+    }
+
     /// Stores the confirmed position, and disconnects. In a clean stop, this follows `close`.
     async fn finish(self) -> Result<(), Failure> {
         match self {

@@ -62,6 +62,7 @@ mod row_marker;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -115,6 +116,8 @@ pub struct TableSource {
     owned_until: Option<watch::Receiver<Now>>,
     /// Sends the confirmed position to the poller. Dropping the sender stops the poller.
     confirmed: Option<watch::Sender<Position>>,
+    /// Tells the poller whether its last write keeps the lease.
+    keeps_lease: Arc<AtomicBool>,
     /// Receives the poller's result. `None` once that has been received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
     /// Whether the poller failed at an *unsendable* row: one that the server cannot return, for example because of its encoding or size.
@@ -150,6 +153,7 @@ impl TableSource {
             health: Arc::clone(&health),
         };
         let poller = Poller::new(polling, feed, catalog);
+        let keeps_lease = Arc::clone(&poller.keeps_lease);
         tokio::spawn(async move {
             let result = Box::pin(poller.run(session)).await;
             drop(result_sender.send(result));
@@ -159,6 +163,7 @@ impl TableSource {
             health,
             owned_until,
             confirmed: Some(confirmed),
+            keeps_lease,
             ended: Some(ended),
             failed_at_unsendable_row: false,
         };
@@ -202,6 +207,11 @@ impl TableSource {
             self.join_poller().await.err().unwrap_or_else(|| Failure::transient("polling stopped"));
         self.failed_at_unsendable_row = is_unsendable(&failure);
         failure
+    }
+
+    /// Makes [`Self::finish`] renew the lease instead of releasing it.
+    pub fn keep_lease(&self) {
+        self.keeps_lease.store(true, Ordering::SeqCst);
     }
 
     /// Stops the poller, and waits for its result.

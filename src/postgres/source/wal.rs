@@ -38,7 +38,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tracing::warn;
 
 use self::feedback::TimeoutHistory;
 use self::guard::Guard;
@@ -54,7 +55,8 @@ use crate::postgres::source::progress::{
     BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot,
 };
 use crate::postgres::store::budget::SlotBudget;
-use crate::postgres::store::{StateFormat, StateOwner};
+use crate::postgres::store::parked::EpochHolder;
+use crate::postgres::store::{StateFormat, StateOwner, lease};
 use crate::postgres::table::Catalog;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -70,6 +72,9 @@ const BATCH_CHANNEL_CAPACITY: usize = 32;
 /// If the reader's thread has not run for this long, for example because the process was suspended, another instance may have taken
 /// the slot. No event is then sent until the reader has found its connection still open.
 const MAX_READER_PAUSE: Duration = Duration::from_secs(2);
+
+/// How long a closing session tries to take the lease.
+const TAKE_LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The inputs of a streaming session: the server, the slot and the tables to read.
 #[derive(Clone, Debug)]
@@ -159,8 +164,8 @@ pub struct Wal {
     tasks: JoinSet<()>,
     /// Asks the guard for a clean stop, and passes it the channel on which it returns the final position.
     close_request: Option<oneshot::Sender<oneshot::Sender<Position>>>,
-    /// The session's fencing epoch, if it owns stored state.
-    epoch: Option<i64>,
+    /// The session's claim on the stored state, if it owns any.
+    holder: Option<EpochHolder>,
     confirmed: watch::Sender<Position>,
     stop_request: watch::Sender<Option<ReaderStop>>,
     /// Receives the reader's result. It is `None` once that was received.
@@ -238,7 +243,7 @@ impl Wal {
             link,
             tasks: JoinSet::new(),
             close_request: None,
-            epoch: None,
+            holder: None,
             confirmed,
             stop_request: stop_sender,
             ended: Some(ended),
@@ -258,7 +263,7 @@ impl Wal {
         session: SqlSession,
         owned: Option<(StateOwner, Catalog, BackfillOverlap)>,
     ) {
-        self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
+        self.holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
         if let Some((owner, ..)) = &owned {
             // Share with the reader the record of receipts that could not be stored. The tag of the positions that it confirms then
             // tells the next session that receipts were lost, and that session exempts the affected rows from the audit.
@@ -360,6 +365,21 @@ impl Wal {
         final_position
     }
 
+    /// Takes the lease, which keeps other instances waiting once the slot is released. Call this
+    /// after [`Wal::close`], because every write of the guard releases the lease.
+    pub async fn take_lease(&self) {
+        let Some(holder) = &self.holder else { return };
+        let take = async {
+            let session = self.subscription.connect().await?;
+            lease::take(&session, holder).await
+        };
+        let timed_out = |_| Err(Failure::transient("timed out waiting for the server"));
+        let taken = timeout(TAKE_LEASE_TIMEOUT, Box::pin(take)).await.unwrap_or_else(timed_out);
+        if let Err(failure) = taken {
+            warn!(%failure, "cannot keep the slot for the next session; a standby may take it");
+        }
+    }
+
     /// Has the reader report the confirmed position and end the stream, and waits for its result.
     pub async fn finish(mut self) -> Result<(), Failure> {
         self.stop_request.send_replace(Some(ReaderStop::Finish));
@@ -373,7 +393,7 @@ impl Wal {
         drop(self.wait_for_reader().await);
 
         let stored_position = self.link.permit.borrow().stored;
-        let written = self.epoch.map(|epoch| (epoch, stored_position));
+        let written = self.holder.as_ref().map(|holder| (holder.epoch, stored_position));
         let report = self.link.report.lock().take();
         let received = report.received;
         let last_event_end = report.last_event_end;

@@ -1,6 +1,8 @@
 //! Reads and renews the polling lease, which lets one process at a time send rows from a relay's tables. An advisory lock
 //! could not do that, because a connection pooler does not preserve SQL sessions.
 //!
+//! In both modes, the lease also reserves the stream between two sessions of one process.
+//!
 //! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The stored state is protected
 //! separately, by the row's *epoch*: whoever takes the lease increments it, and a write with an older epoch has no effect.
 
@@ -39,6 +41,22 @@ pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<Str
     let holder = holders.find(|process| *process != me.name && !me.can_prove_exit_of(process));
     // Show only the readable part of the process's name, without the unique identifier that follows it.
     Ok(holder.and_then(|process| process.split(IDENTITY_SEPARATOR).next()).map(str::to_owned))
+}
+
+/// Gives this process the lease for [`LEASE_DURATION`], unless the session of `holder` is fenced.
+pub async fn take(session: &SqlSession, holder: &EpochHolder) -> Result<(), Failure> {
+    // A local commit does not wait for a synchronous standby.
+    let sql = format!(
+        "SET LOCAL synchronous_commit = local;
+         UPDATE pgoutbox.relay SET held_by = {}, held_until = clock_timestamp() + interval '{} seconds'
+         WHERE slot = {} AND epoch = {} AND {}",
+        literal(&ThisProcess::new().name),
+        LEASE_DURATION.as_secs(),
+        literal(&holder.slot),
+        holder.epoch,
+        holder.server_run.condition()
+    );
+    session.batch("taking the lease", &sql).await
 }
 
 /// Makes `new_slot`'s relay wait for the leases of `old_slots`, which it replaces. Their holders may still be sending.

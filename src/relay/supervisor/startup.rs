@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::Relay;
 use crate::config::Config;
 use crate::net::registry;
-use crate::primitives::failure::Failure;
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::backend::{Backend, Notice};
 use crate::relay::core::{Dispatch, Pipeline};
 use crate::relay::report::state::{BlockedDestination, RelayStatus, SinkStatus};
@@ -36,25 +36,24 @@ impl<B: Backend> Relay<B> {
         if !faults.is_empty() {
             let paused = self.pause_channel.paused_names(&running.sinks);
             let known_faults = start::probe_for_faults(running, &paused).await?;
-            for fault in faults {
-                if !known_faults.iter().any(|known| known.is_same_as(&fault)) {
-                    return Err(fault.failure);
+            for fault in &faults {
+                if !known_faults.iter().any(|known| known.is_same_as(fault)) {
+                    return Err(fault.failure.clone());
                 }
             }
         }
+        let mut failures = faults.into_iter().map(|fault| fault.failure);
+        self.sink_failure = failures.find(|failure| failure.class() == FailureClass::Transient);
         self.load_schemas().await
     }
 
-    /// On a reload with several sinks, starts them while the previous relay still delivers. Starting an unreachable sink takes
-    /// time, during which the healthy sinks would otherwise get no events. A sink that cannot reach its broker keeps
-    /// connecting in the background.
+    /// On a reload, starts the sinks while the previous relay still delivers. Starting an
+    /// unreachable sink takes time, during which the healthy sinks would get no events, and a
+    /// standby could take the stream. Such a sink keeps connecting in the background.
     ///
     /// A paused sink is also started now. It was not probed, so only this start can reveal settings that its client rejects.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
-        if self.config.sinks.len() > 1 || self.has_paused_sink() {
-            self.start_sinks(BrokerWait::FirstAttempt).await?;
-        }
-        Ok(())
+        self.start_sinks(BrokerWait::FirstAttempt).await
     }
 
     fn has_paused_sink(&self) -> bool {
@@ -64,9 +63,6 @@ impl<B: Backend> Relay<B> {
     /// Takes over the last status of the relay that this one replaces, if that status shows a sink's outage. The outage would
     /// otherwise seem to be over until this relay has detected it again.
     pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
-        // *Pressure* means that the WAL budget is exceeded, so that waiting events are parked. `start_pipeline` then starts
-        // even without a broker, so that parking continues.
-        self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_under_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
         // Without its pause, the outage of a paused sink would raise an alert.
         let paused = std::mem::take(&mut previous.paused);
@@ -126,12 +122,13 @@ impl<B: Backend> Relay<B> {
 
         // If its only sink cannot start, a relay keeps retrying without opening the stream. That leaves the stream to another instance,
         // which may be able to reach the broker. But WAL accumulates meanwhile, so the relay starts without the broker, and parks events,
-        // once the WAL budget is exceeded or if it was exceeded before the reload (`resumes_pressure`).
+        // once the WAL budget is exceeded. After a reload, the sink has already been started.
         //
         // `startup_failure` is set only for such a start, and holds the sink's failure from the previous attempt.
+        let has_started_sinks = self.started_sinks.len() == self.config.sinks.len();
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
-                if self.resumes_pressure || self.backend.is_over_budget(&self.config).await? =>
+                if has_started_sinks || self.backend.is_over_budget(&self.config).await? =>
             {
                 Some(failure)
             }
@@ -192,7 +189,9 @@ impl<B: Backend> Relay<B> {
             let broker_wait = if paused.contains(name) { BrokerWait::Brief } else { broker_wait };
             let mode = StartMode::Deliver(broker_wait);
             let sink = start::start(&self.config, index, &mailbox, &metrics, mode).await;
-            self.sink_failure = sink.as_ref().err().cloned();
+            if let Err(failure) = &sink {
+                self.sink_failure = Some(failure.clone());
+            }
             let sink = sink.inspect_err(|failure| self.publish_failed_sink(name, failure))?;
             self.started_sinks.push((sink, mailbox, metrics));
         }

@@ -10,6 +10,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -84,6 +85,8 @@ pub(super) struct Poller {
     pub(super) next_pause: Duration,
     /// Ends a pause early, for example on a `NOTIFY`.
     pub(super) wakeup: Wakeup,
+    /// Whether the last write keeps the lease, because this process will open the next session.
+    pub(super) keeps_lease: Arc<AtomicBool>,
 }
 
 impl Poller {
@@ -117,6 +120,7 @@ impl Poller {
             prefilter: Prefilter::default(),
             next_pause: MIN_POLL_PAUSE,
             wakeup,
+            keeps_lease: Arc::default(),
         }
     }
 
@@ -330,7 +334,7 @@ impl Poller {
         self.feed.wait_renewing_lease(session, paused).await
     }
 
-    /// Stores the settled progress and gives up the lease. After a failure, it first waits briefly for the events in flight.
+    /// Stores the settled progress, and releases or keeps the lease. After a failure, it first waits briefly for the events in flight.
     async fn close(
         &mut self,
         session: Option<SqlSession>,
@@ -340,7 +344,7 @@ impl Poller {
             Some(session) => session,
             None => self.connect().await?,
         };
-        let Feed { ledger, confirmed, health, .. } = &mut self.feed;
+        let Feed { ledger, confirmed, .. } = &mut self.feed;
         if has_failed {
             // `ledger.position` is the end of the events that were sent. Half of the timeout is left for the write below.
             drop(timeout(CLOSE_TIMEOUT / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
@@ -349,10 +353,10 @@ impl Poller {
         ledger.confirm(*confirmed.borrow());
         // Stop renewing the lease, so that the write below can release it.
         ledger.owner.end_renewal();
-        // A lease of zero lets a standby instance take over at once. But only this process remembers which polled events the slot will
-        // stream again, and so can omit those duplicates. If it is about to open the next session, it keeps the lease for a moment.
-        ledger.owner.lease =
-            if health.lock().needs_reopen { CLOSE_TIMEOUT } else { Duration::ZERO };
+        if !self.keeps_lease.load(Ordering::SeqCst) {
+            // A lease of zero lets a standby instance take over at once.
+            ledger.owner.lease = Duration::ZERO;
+        }
         ledger.write(&session).await
     }
 
