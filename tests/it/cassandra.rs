@@ -5,6 +5,7 @@
 //! | Module | Tests |
 //! |---|---|
 //! | `groups` | Consumer groups, shards, and the handover from an application's own consumers |
+//! | `replicas` | An active instance beside its standby |
 //! | `existing_data` | Tables that were in use before the relay, with tombstones, old offsets and stray rows |
 //! | `commands` | What an operator sees: errors, monitoring and the example configuration |
 //! | `clusters` | Three replicas, two data centers, logins and TLS |
@@ -13,6 +14,7 @@
 mod fixture;
 mod delivery;
 mod groups;
+mod replicas;
 mod parking;
 mod resend;
 mod retention;

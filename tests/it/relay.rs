@@ -7,6 +7,7 @@
 //! | `lifecycle` | Stops, reloads, takeovers and server failures |
 //! | `parking` | Undeliverable events, which must hold back only their own keys |
 //! | `pausing` | Sinks that an operator pauses and resumes |
+//! | `replicas` | An active instance and its standby, which must behave as one relay |
 //! | `startup` | Invalid configurations, the defaults, and a missing slot or stored state |
 //! | `loss_prevention` | Migrations, failovers and retention, which must lose no events |
 //! | `wal_budget` | Sink outages in which the slot retains so much WAL that the relay parks events |
@@ -18,6 +19,7 @@ pub(crate) mod failure_modes;
 pub(crate) mod lifecycle;
 pub(crate) mod parking;
 pub(crate) mod pausing;
+pub(crate) mod replicas;
 pub(crate) mod startup;
 pub(crate) mod loss_prevention;
 pub(crate) mod wal_budget;

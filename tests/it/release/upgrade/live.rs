@@ -36,6 +36,7 @@ mod backfill;
 mod column_changes;
 mod pausing;
 mod receipts;
+mod replicas;
 mod schedule;
 mod takeover;
 mod trial;

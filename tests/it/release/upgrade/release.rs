@@ -35,6 +35,8 @@ impl Release {
     const FIRST_WITH_RECEIPTS: Self = Self("536c7c07");
     const FIRST_WITH_SCHEDULE: Self = Self("c7366a4d");
     pub(super) const LAST_WITHOUT_PAUSE: Self = Self("3f6b1437");
+    /// The last release whose instances neither list each other nor forward requests.
+    pub(super) const LAST_WITHOUT_INSTANCE_LIST: Self = Self("d0cc09b1");
 
     /// Returns the releases that support `mode`, oldest first. A commit in `PGOUTBOX_RELEASE` selects only that release.
     pub(super) fn all_supporting(mode: Mode) -> impl Iterator<Item = Self> {

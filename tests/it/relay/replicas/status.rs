@@ -1,0 +1,128 @@
+//! Tests what a standby says about the whole relay, in `/status`, in `pgoutbox status` and in the
+//! console, which runs in a real browser.
+
+use serde_json::{Value, json};
+
+use super::{Fixture, Instance, Mode, REJECTED, assert_contains, entry_of, has_kind};
+use crate::support::{Browser, Server};
+
+in_both_modes!(
+    a_standby_reports_the_parked_events_and_pauses_of_the_active_instance,
+    the_list_of_instances_follows_stops_crashes_and_takeovers,
+);
+
+async fn a_standby_reports_the_parked_events_and_pauses_of_the_active_instance(
+    server: Server,
+    mode: Mode,
+) {
+    let fixture = Fixture::new(server, mode).await;
+    let (active, mut standby) = fixture.start_pair().await;
+    assert_contains(&standby.status_text(), "nothing is parked");
+
+    fixture.park_invoices(3).await;
+    let reports_all =
+        |it: &Value| it["active"]["parked"]["events"] == 3 && has_kind(&it["attention"], "parked");
+    let status = standby.relay.wait_status("the parked events", reports_all).await;
+    // The command succeeds, because its exit code still describes the standby itself.
+    let text = standby.run("pgoutbox status");
+    assert_contains(&text, "3 parked events");
+    assert_contains(&text, &format!("on the active instance `{}`", active.name));
+
+    // The released fields and metrics describe one process, so that nothing is counted twice.
+    assert_eq!(status["state"], "standby");
+    assert!(!has_kind(&status["problems"], "parked"), "{status}");
+    assert_eq!(standby.relay.counter("pgoutbox_parked_events", &[]).await, 0.0);
+
+    standby.run("pgoutbox pause --reason maintenance");
+    let reports_pause = |it: &Value| it["active"]["paused"][0]["reason"] == "maintenance";
+    standby.relay.wait_status("the pause", reports_pause).await;
+    standby.run("pgoutbox resume");
+    let reports_no_pause = |it: &Value| it["active"].is_object() && !reports_pause(it);
+    standby.relay.wait_status("the pause to end", reports_no_pause).await;
+}
+
+async fn the_list_of_instances_follows_stops_crashes_and_takeovers(server: Server, mode: Mode) {
+    let fixture = Fixture::new(server, mode).await;
+    let (mut first, mut second) = fixture.start_pair().await;
+    let status = second.relay.status().await.unwrap();
+    for (name, is_active) in [(&first.name, true), (&second.name, false)] {
+        let entry = entry_of(&status, name).unwrap();
+        assert_eq!(entry["is_active"], is_active, "{status}");
+        assert_eq!(entry["is_this"], !is_active, "{status}");
+        assert_eq!(entry["version"], env!("CARGO_PKG_VERSION"), "{status}");
+    }
+    let text = first.status_text();
+    assert_contains(&text, &format!("{}: streaming, active", first.name));
+    assert_contains(&text, &format!("{}: standby", second.name));
+
+    first.relay.kill();
+    wait_until_active_and_alone(&mut second).await;
+
+    let mut third = second.start_standby(&fixture.settings).await;
+    assert!(third.relay.terminate().await.success());
+    wait_until_active_and_alone(&mut second).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_of_a_standby_lists_the_instances_and_skips_a_parked_event() {
+    let fixture = Fixture::new(Server::Newest, Mode::Wal).await;
+    let (active, standby) = fixture.start_pair().await;
+    let mut browser = open_console(&standby).await;
+    browser.wait_for("#instances", &[&active.name, &standby.name, "this instance"]).await;
+    browser.wait_for("#sentence", &[&active.name, "is active"]).await;
+    browser.wait_for("#parked", &["Nothing is parked"]).await;
+
+    fixture.receiver.set_response_status(REJECTED);
+    fixture.database.insert("order", "a", 1).await;
+    fixture.database.wait_parked([1]).await;
+    browser.wait_for("#parked li", &["1 event", "Retry", "Skip"]).await;
+    browser.wait_for("#state", &["needs attention"]).await;
+
+    browser.click("#parked [data-key^=skip]").await;
+    browser.wait_for("#question", &[&fixture.database.event_id(1).await, "will not be sent"]).await;
+    browser.type_text("sent by hand").await;
+    browser.click("#question [type=submit]").await;
+    browser.wait_for("#parked", &["Nothing is parked"]).await;
+    assert_eq!(fixture.database.parked_numbers("skipped").await, [1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_report_a_standby_does_not_claim_that_nothing_is_parked() {
+    let fixture = Fixture::new(Server::Oldest, Mode::Polling).await;
+    let mut first = Instance::start_active(&fixture.settings).await;
+    fixture.park_invoices(1).await;
+    assert!(first.relay.terminate().await.success());
+
+    // This imitates an instance of an earlier release, which holds the lease but has no entry.
+    let take_lease = "
+        UPDATE pgoutbox.relay SET held_by = 'pid 7 on web-1', held_until = now() + interval '1 hour'
+        WHERE slot = current_database()";
+    fixture.database.sql().run(take_lease).await;
+    let mut standby = Instance::start(&fixture.settings).await;
+    let status = standby.relay.wait_status("a standby", |it| it["state"] == "standby").await;
+    assert!(status["active"].is_null(), "{status}");
+    assert_contains(&standby.status_text(), "the parked events are unknown");
+
+    let mut browser = open_console(&standby).await;
+    let text = browser.wait_for("#parked", &["parked events are unknown", "stuck-1"]).await;
+    assert!(!text.contains("Nothing is parked"), "{text}");
+
+    let (code, body) = standby.post_parked(&json!({"retry": {"all": true}})).await.unwrap();
+    assert_eq!(code, 503, "{body}");
+    assert_contains(&body, "the source is held by pid 7 on web-1");
+}
+
+/// Waits until `instance` reports that it is active, and lists only itself.
+async fn wait_until_active_and_alone(instance: &mut Instance) {
+    let is_active_and_alone = |it: &Value| {
+        let lists_one = it["instances"].as_array().is_some_and(|all| all.len() == 1);
+        lists_one && it["active"]["name"] == it["instance"]
+    };
+    instance.relay.wait_status("a lone active instance", is_active_and_alone).await;
+}
+
+async fn open_console(instance: &Instance) -> Browser {
+    let mut browser = Browser::start().await;
+    browser.open(&format!("http://127.0.0.1:{}/", instance.settings.http_port())).await;
+    browser
+}

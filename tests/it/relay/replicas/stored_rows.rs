@@ -1,0 +1,82 @@
+//! Tests when the instances write their two rows of `pgoutbox.relay`, which hold the list of
+//! instances and a forwarded request, and that `drop` deletes them.
+
+use serde_json::{Value, json};
+
+use super::{Fixture, Instance, Mode, has_kind};
+use crate::support::{Relay, Server, run_parked_ok, small_unless_soak};
+
+in_both_modes!(idle_instances_do_not_write_their_rows, a_lone_relay_writes_neither_row);
+on_postgres!(drop_deletes_both_rows_while_another_relay_remains);
+
+/// Every write to a row changes its `xmin`.
+const ROW_VERSIONS_SQL: &str = "
+    SELECT slot, xmin FROM pgoutbox.relay
+    WHERE slot LIKE '%/instances/state' OR slot LIKE '%/request/state' ORDER BY slot";
+
+/// An alert or a count may still change shortly after the events are parked, so a test watches up
+/// to this many periods for one without a write. A heartbeat would write in all of them.
+const MAX_WATCHED_PERIODS: usize = 3;
+
+async fn idle_instances_do_not_write_their_rows(server: Server, mode: Mode) {
+    let fixture = Fixture::new(server, mode).await;
+    let (mut active, mut standby) = fixture.start_pair().await;
+    fixture.park_invoices(2).await;
+    run_parked_ok(&standby.settings, &["retry", "--all"]);
+    let reports_both =
+        |it: &Value| it["active"]["parked"]["events"] == 2 && has_kind(&it["attention"], "parked");
+    standby.relay.wait_status("the parked events", reports_both).await;
+
+    // The monitor takes a sample every second, so even the short period spans a sink test.
+    let samples_per_period = small_unless_soak(7, 60);
+    for _ in 0..MAX_WATCHED_PERIODS {
+        let before = row_versions(&fixture).await;
+        assert_eq!(before.len(), 2, "{before:?}");
+        active.wait_for_samples(samples_per_period).await;
+        if row_versions(&fixture).await == before {
+            return;
+        }
+    }
+    panic!("the idle instances keep writing their rows");
+}
+
+/// Neither its own previous session nor its predecessor counts as another instance.
+async fn a_lone_relay_writes_neither_row(server: Server, mode: Mode) {
+    let fixture = Fixture::new(server, mode).await;
+    let mut first = Instance::start_active(&fixture.settings).await;
+    fixture.park_invoices(1).await;
+    run_parked_ok(&first.settings, &["retry", "--all"]);
+    first.reload(&fixture.settings_with_path("/reloaded"));
+    assert_eq!(fixture.deliver_order(2).await, "/reloaded");
+    first.wait_for_samples(2).await;
+    assert!(first.relay.terminate().await.success());
+
+    let mut second = Instance::start_active(&fixture.settings).await;
+    second.wait_for_samples(2).await;
+    let rows = row_versions(&fixture).await;
+    assert!(rows.is_empty(), "{rows:?}");
+}
+
+async fn drop_deletes_both_rows_while_another_relay_remains(server: Server) {
+    let fixture = Fixture::new(server, Mode::Polling).await;
+    let admin_url = fixture.database.admin_url();
+    let other =
+        fixture.settings.clone().with("name", "other").with("source.postgres.slot", "other");
+    Relay::init(&other, &admin_url);
+
+    let (mut active, mut standby) = fixture.start_pair().await;
+    let (code, body) = standby.post_parked(&json!("refresh")).await.unwrap();
+    assert_eq!(code, 200, "{body}");
+    standby.relay.kill();
+    assert!(active.relay.terminate().await.success());
+    assert_eq!(row_versions(&fixture).await.len(), 2);
+
+    active.run(&format!("pgoutbox drop --force --url {admin_url}"));
+    let has_only_other_relay = "SELECT bool_and(slot LIKE 'other%') FROM pgoutbox.relay";
+    assert!(fixture.is_true(has_only_other_relay).await);
+}
+
+/// Returns the name and the `xmin` of each of the two rows that exists.
+async fn row_versions(fixture: &Fixture) -> Vec<Vec<Option<String>>> {
+    fixture.database.sql().rows(ROW_VERSIONS_SQL).await
+}
