@@ -21,6 +21,7 @@
 //! | `columns` | Rename, retype and replace the columns from which events are built |
 //! | `maintenance` | Perform routine database maintenance |
 //! | `deployment`, `shards` | Change the configuration, or the number of relays, instances or shards |
+//! | `replicas` | Reload an instance beside its standby, and send requests to the standby |
 //! | `servers` | Drop replication slots, or replace the PostgreSQL server |
 //! | `commands` | Run `pgoutbox` commands at arbitrary moments |
 //! | `releases` | Upgrade from an earlier release, and roll back to it |
@@ -40,6 +41,7 @@ pub mod pausing;
 mod processes;
 mod releases;
 mod replays;
+mod replicas;
 pub mod scheduling;
 pub mod schemas;
 mod serial_ids;
@@ -159,6 +161,11 @@ pub static ACTIONS: &[Action] = actions![
     deployment::reload 10,
     deployment::standby 10,
     deployment::second_relay 6,
+    replicas::reload_beside_standby 14,
+    replicas::retry_on_standby 12,
+    replicas::skip_on_standby 10,
+    replicas::pause_on_standby 6,
+    replicas::resend_on_standby 6,
     shards::reshard 35,
     servers::drop_slot 10,
     servers::recreate_slot 14,

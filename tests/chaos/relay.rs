@@ -27,6 +27,7 @@ use crate::common::process::{Process, launcher};
 use crate::faults::Fault;
 use crate::incomplete::IncompleteList;
 use crate::ledger::{Exposure, Source};
+use crate::operator::LONG_TIMEOUT_MS;
 use crate::resends::ResendSetup;
 use crate::walk::Walk;
 
@@ -75,6 +76,8 @@ pub struct Relay {
     /// Whether the configuration has `large_transactions: stream`.
     pub streams_large_transactions: bool,
     pub has_standby: bool,
+    /// Whether commands contact the standby of each shard instead of its streaming instance.
+    pub commands_go_to_standby: bool,
     /// Whether the walk has run `pgoutbox pause` for this relay.
     pub was_ever_paused: bool,
     /// The pause against which new records are checked.
@@ -128,6 +131,12 @@ impl Relay {
         statuses.find(|(_, status)| status["state"] == "streaming")
     }
 
+    /// Returns the base port of the shard's instance that commands contact, if there is one.
+    fn port_for_commands(&self, shard: Shard) -> Option<u16> {
+        let state = if self.commands_go_to_standby { "standby" } else { "streaming" };
+        self.instances_of(shard).find(|it| it.is_in_state(state)).map(|it| it.base_port)
+    }
+
     pub fn is_streaming(&self) -> bool {
         self.all_shards().into_iter().all(|shard| self.streaming_port_and_status(shard).is_some())
     }
@@ -152,6 +161,19 @@ pub struct Instance {
 impl Instance {
     pub fn status(&self) -> Option<Value> {
         serde_json::from_str(&self.http_get("/status")?).ok()
+    }
+
+    pub fn is_in_state(&self, state: &str) -> bool {
+        self.status().is_some_and(|status| status["state"] == state)
+    }
+
+    /// Sends a POST request. Returns its status code, or `None` if the instance does not answer.
+    pub fn http_post(&self, path: &str, json: &str) -> Option<u16> {
+        let request = http::exchange(self.base_port + self.shard.index, "POST", path, json);
+        let limit = Duration::from_millis(LONG_TIMEOUT_MS);
+        let answer = RUNTIME.block_on(async { timeout(limit, request).await });
+        let (status_code, _body) = answer.ok()??;
+        Some(status_code)
     }
 
     /// Returns the body of an HTTP endpoint, or `None` if the instance does not answer.
@@ -266,16 +288,40 @@ impl Walk<'_> {
         self.await_or_kill_command(child, args[0], timeout_ms)
     }
 
-    /// Starts a command that connects to PostgreSQL directly, and over HTTP to the streaming instance of each shard.
+    /// Gives the instance numbered `process` the current configuration with `pgoutbox reload`, and
+    /// kills the command after `timeout_ms`.
+    pub fn run_reload_command(
+        &mut self,
+        relay: usize,
+        process: usize,
+        timeout_ms: u64,
+    ) -> Result<Output> {
+        let config = self.config(relay);
+        let instance = self.relays[relay].instances.iter_mut().find(|it| it.number == process);
+        let instance = instance.ok_or("no such instance")?;
+        write_config_file(&instance.binary, &config, instance.base_port, process);
+        // The instance may reject the reload, so the next settle point has to restart it.
+        if instance.config != config {
+            instance.config = Value::Null;
+        }
+
+        // The command needs the instance's own file, because it fails if their texts differ.
+        let url = format!("http://127.0.0.1:{}", instance.base_port + instance.shard.index);
+        let command = instance.binary.command_with_launcher(launcher(), &["reload", "--url", &url]);
+        let log = self.log_dir.join(format!("{process:03}-r{relay}-reload.log"));
+        self.log_detail(format!("reload process {process}"));
+        self.await_or_kill_process(Process::start(command, &log), "reload", timeout_ms)
+    }
+
+    /// Starts a command that connects to PostgreSQL directly, and over HTTP to one instance of each
+    /// shard, which is usually the streaming one.
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
         // This is the first of `MAX_SHARDS` consecutive free ports. It is the base port for shards without a streaming instance.
         let unused_port = free_ports(MAX_SHARDS);
         let mut ports = Vec::new();
         let mut urls = Vec::new();
         for shard in self.relays[relay].all_shards() {
-            let port = self.relays[relay]
-                .streaming_port_and_status(shard)
-                .map_or(unused_port, |(port, _)| port);
+            let port = self.relays[relay].port_for_commands(shard).unwrap_or(unused_port);
             ports.push(port);
             urls.push(format!("http://127.0.0.1:{}", port + shard.index));
         }
@@ -294,12 +340,21 @@ impl Walk<'_> {
     /// Waits for a command, kills it after `timeout_ms`, and counts its result under `name`. Fails if it has panicked.
     pub fn await_or_kill_command(
         &mut self,
-        mut child: Instance,
+        child: Instance,
         name: &str,
         timeout_ms: u64,
     ) -> Result<Output> {
-        let code = child.process.wait_for_exit(timeout_ms).and_then(|status| status.code());
-        let text = child.log()?;
+        self.await_or_kill_process(child.process, name, timeout_ms)
+    }
+
+    fn await_or_kill_process(
+        &mut self,
+        mut process: Process,
+        name: &str,
+        timeout_ms: u64,
+    ) -> Result<Output> {
+        let code = process.wait_for_exit(timeout_ms).and_then(|status| status.code());
+        let (_, text) = process.output();
         self.log_detail(code.map_or("interrupted".to_owned(), |code| format!("exit {code}")));
         let result =
             code.map_or("interrupted", |code| if code == 0 { "succeeded" } else { "failed" });
