@@ -17,7 +17,7 @@
 //! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
 //! | `pause` | The paused sinks, and each relay's acknowledgement of them |
-//! | `orphans` | The incomplete keys and pauses of relays that were dropped |
+//! | `extra_row`, `orphans` | The rows of `pgoutbox.relay` that describe no relay, and those of them whose relays were dropped |
 //! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether all rows committed before a given time are settled |
 //! | `pending` | Counting and discarding the events that wait outside the outbox tables |
 //! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |
@@ -30,6 +30,7 @@
 pub mod format;
 pub mod state;
 mod access;
+mod extra_row;
 mod import;
 mod stored;
 pub mod parked;

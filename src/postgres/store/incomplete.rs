@@ -5,10 +5,10 @@
 //! earlier releases ignore. It reuses the text column `polled`, so that an upgrade needs no DDL.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
+use super::extra_row::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
@@ -196,6 +196,10 @@ impl IncompleteEdit {
     }
 }
 
+impl ExtraRowContent for Vec<IncompleteEntry> {
+    const KIND: ExtraRowKind = ExtraRowKind::IncompleteKeys;
+}
+
 /// Returns an identifier of the database that changes whenever its OIDs may have, for example after a restore.
 pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
     let sql = "SELECT concat(system_identifier, '/', to_regclass('pgoutbox.relay')::oid) FROM pg_control_system()";
@@ -204,12 +208,14 @@ pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
 
 /// Reads the list, with the current names of its tables. `set_name` is the configured slot name, which shards share.
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
-    // The row is converted to JSON, so that the query also works on the table of an earlier release, which may lack `polled`.
-    let sql = "SELECT nullif(to_jsonb(relay) ->> 'polled', '[]') FROM pgoutbox.relay WHERE slot = $1 || '/keys/state'";
-    let row = session.query_opt(ERROR_CONTEXT, sql, &[&set_name]).await?;
-    let Some(text) = row.as_ref().and_then(|row| row.get(0)) else { return Ok(Vec::new()) };
-    let mut list: Vec<IncompleteEntry> = serde_json::from_str(text)
-        .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
+    let sql = format!("SELECT {}", ExtraRow::<Vec<IncompleteEntry>>::of(set_name).content_sql());
+    let row = session.query_one(ERROR_CONTEXT, &sql, &[]).await?;
+    let parsed = ExtraRowVersion::<Vec<IncompleteEntry>>::new(row.get(0)).parse();
+    let mut list =
+        parsed.map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?.unwrap_or_default();
+    if list.is_empty() {
+        return Ok(list);
+    }
 
     let database = database_id(session).await?;
     let oids = BTreeSet::from_iter(list.iter().map(|it| i64::from(it.oid)));
@@ -244,30 +250,13 @@ pub async fn apply_edits(
         return Ok(());
     }
 
-    // This creates the list's row if necessary, and locks it against other shards. Only `slot` matters here. The other columns
-    // describe a relay's server, slot and database, so they get placeholders.
-    let lock = "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
-                VALUES ($1 || '/keys/state', '', 0, '0/0', NULL) ON CONFLICT (slot) DO UPDATE SET updated_at = now()";
-    session.query(ERROR_CONTEXT, lock, &[&set_name]).await?;
+    // The lock keeps other shards from changing the list meanwhile.
+    let row = ExtraRow::<Vec<IncompleteEntry>>::of(set_name);
+    row.lock(session, ERROR_CONTEXT).await?;
 
     let mut list = read(session, set_name).await?;
     for edit in edits {
         edit.apply(&mut list);
     }
-    let json = serde_json::to_string(&list)
-        .map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?;
-    let sql = "UPDATE pgoutbox.relay SET polled = $2 WHERE slot = $1 || '/keys/state'";
-    session.query(ERROR_CONTEXT, sql, &[&set_name, &to_ascii(&json)]).await.map(drop)
-}
-
-/// Escapes the non-ASCII characters of `json`, so that a database of any encoding can store it.
-pub(super) fn to_ascii(json: &str) -> String {
-    let mut ascii = String::with_capacity(json.len());
-    for unit in json.encode_utf16() {
-        match u8::try_from(unit).ok().filter(u8::is_ascii) {
-            Some(byte) => ascii.push(byte.into()),
-            None => write!(ascii, "\\u{unit:04x}").unwrap_or_default(),
-        }
-    }
-    ascii
+    row.write_locked(session, ERROR_CONTEXT, &list).await
 }

@@ -1,21 +1,26 @@
-//! Finds the extra rows of `pgoutbox.relay` whose relays are gone, so that `drop` deletes them and a new relay inherits none.
-//!
-//! The incomplete keys (`<set>/keys/state`) and the pauses (`<set>/pause/state`) belong to a set of shards. The acknowledgement of
-//! the pauses (`<slot>/owner/state`) belongs to one relay. A schedule's columns (`<set>/<table>/schedule/state`) belong to the set.
+//! Finds the [extra rows](super::extra_row) whose relays are gone, so that `drop` deletes them and
+//! a new relay inherits none.
 
+use super::extra_row::ExtraRowKind;
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
 /// Returns an SQL condition for the extra rows that no relay uses any more. Relays that meet the SQL condition `is_leaving` are
 /// about to be dropped, and do not count.
 pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
+    let is_any_of = |kinds: &[ExtraRowKind]| {
+        Vec::from_iter(kinds.iter().map(|kind| format!("slot LIKE '%{}'", kind.suffix())))
+            .join(" OR ")
+    };
+    let belongs_to_set = is_any_of(&ExtraRowKind::OF_SET);
+    let belongs_to_relay = is_any_of(&ExtraRowKind::OF_RELAY);
     // A shard stores its set name in the JSON of the column `resend`. For a relay without shards, the set name is its slot.
     format!(
-        "CASE WHEN slot LIKE '%/keys/state' OR slot LIKE '%/pause/state' OR slot LIKE '%/schedule/state' THEN NOT EXISTS (
+        "CASE WHEN {belongs_to_set} THEN NOT EXISTS (
              SELECT FROM pgoutbox.relay AS member
              WHERE NOT ({is_leaving}) AND coalesce(to_jsonb(member) #>> '{{resend,shard,set}}', member.slot) = split_part(relay.slot, '/', 1))
-         WHEN slot LIKE '%/owner/state' THEN NOT EXISTS (
-             SELECT FROM pgoutbox.relay AS member WHERE NOT ({is_leaving}) AND member.slot || '/owner/state' = relay.slot) END"
+         WHEN {belongs_to_relay} THEN NOT EXISTS (
+             SELECT FROM pgoutbox.relay AS member WHERE NOT ({is_leaving}) AND member.slot = split_part(relay.slot, '/', 1)) END"
     )
 }
 

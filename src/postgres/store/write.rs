@@ -18,6 +18,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio_postgres::types::ToSql;
 
+use super::extra_row::ExtraRowKind;
 use super::format::NEWEST_FORMAT;
 use super::mirror::{mirrored_fingerprints, mirrored_polling, mirrored_snapshot};
 use super::orphans;
@@ -252,9 +253,12 @@ impl<'a> StateTransaction<'a> {
 
     /// Deletes the relay's rows without committing.
     pub async fn delete(&self) -> Result<(), Failure> {
-        let sql =
-            "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state', $1 || '/owner/state')";
-        self.session.query(WRITING, sql, &[&self.slot]).await.map(drop)
+        let extra_rows = ExtraRowKind::OF_RELAY.map(|kind| format!("$1 || '{}'", kind.suffix()));
+        let sql = format!(
+            "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state', {})",
+            extra_rows.join(", ")
+        );
+        self.session.query(WRITING, &sql, &[&self.slot]).await.map(drop)
     }
 
     /// Writes `state`, creating the state row if necessary, and returns the ID of this transaction.

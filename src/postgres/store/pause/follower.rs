@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use super::{StoredPauses, WRITING};
+use super::{Acknowledgement, StoredPauses, WRITING};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::quote::literal;
+use crate::postgres::store::extra_row::ExtraRow;
 use crate::postgres::store::parked::EpochHolder;
 use crate::primitives::failure::Failure;
 use crate::relay::pause::{PauseChannel, Pauses};
@@ -110,15 +109,11 @@ impl PauseFollower {
         // Revision 0 means that no sink was ever paused.
         let revision = drained_revision.filter(|revision| *revision > 0)?;
 
-        let name = literal(&format!("{}/owner/state", holder.slot));
-        let content = literal(&json!({"epoch": holder.epoch, "revision": revision}).to_string());
-        let is_owner = holder.lock_epoch_sql();
-        let sql = format!(
-            "SET LOCAL synchronous_commit = local;
-             INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home, polled)
-             SELECT {name}, '', 0, '0/0'::pg_lsn, NULL::oid, {content} WHERE {is_owner}
-             ON CONFLICT (slot) DO UPDATE SET polled = excluded.polled, updated_at = now()"
-        );
+        let acknowledgement = Acknowledgement { epoch: holder.epoch, revision };
+        let row = ExtraRow::<Acknowledgement>::of(&holder.slot);
+        // Two numbers can always be serialized.
+        let write = row.write_sql(&acknowledgement, &holder.lock_epoch_sql()).ok()?;
+        let sql = format!("SET LOCAL synchronous_commit = local; {write}");
         (sql != state.last_acknowledgement_sql).then_some(sql)
     }
 }

@@ -1,0 +1,191 @@
+//! Reads and writes the *extra rows* of `pgoutbox.relay`, which describe no relay.
+//!
+//! An extra row has JSON in the column `polled`, and placeholders in the others, so a new kind
+//! needs no DDL. Its name ends in `/state`, so no release takes it for a relay. It does not depend
+//! on the server's identity, so it survives the restore of a dump.
+
+use std::fmt::Write as _;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::postgres::client::{Limits, SqlSession};
+use crate::postgres::replication::quote::literal;
+use crate::primitives::failure::Failure;
+
+/// An SQL expression for the server's time, in microseconds since 1970.
+pub(super) const NOW_MICROS_SQL: &str = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
+
+/// The limits for a statement that is repeated later, or that an operator waits for.
+pub(super) const BRIEF_LOCK_WAIT: Limits = Limits::INHERITED.with_lock(Duration::from_secs(1));
+
+const WRITING: &str = "writing `pgoutbox.relay`";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ExtraRowKind {
+    IncompleteKeys,
+    Pauses,
+    /// The columns of a schedule table. The row's name also has that of the table.
+    Schedule,
+    Acknowledgement,
+    Instances,
+    Request,
+}
+
+impl ExtraRowKind {
+    /// The kinds whose rows are named after a set of shards.
+    pub(super) const OF_SET: [Self; 3] = [Self::IncompleteKeys, Self::Pauses, Self::Schedule];
+    /// The kinds whose rows are named after one relay's slot.
+    pub(super) const OF_RELAY: [Self; 3] = [Self::Acknowledgement, Self::Instances, Self::Request];
+
+    /// Returns the end of the row's name.
+    pub(super) const fn suffix(self) -> &'static str {
+        match self {
+            Self::IncompleteKeys => "/keys/state",
+            Self::Pauses => "/pause/state",
+            Self::Schedule => "/schedule/state",
+            Self::Acknowledgement => "/owner/state",
+            Self::Instances => "/instances/state",
+            Self::Request => "/request/state",
+        }
+    }
+}
+
+/// The type of an extra row's JSON.
+pub(super) trait ExtraRowContent: Serialize + DeserializeOwned {
+    const KIND: ExtraRowKind;
+}
+
+/// The extra row with the content `T`, which need not exist yet.
+#[derive(Debug)]
+pub(super) struct ExtraRow<T> {
+    /// The row's name as an SQL literal.
+    pub(super) name_sql: String,
+    content: PhantomData<fn() -> T>,
+}
+
+/// What an extra row contained when it was read or written.
+#[derive(Debug)]
+pub(super) struct ExtraRowVersion<T> {
+    /// This is `None` if the row is missing or empty.
+    json: Option<String>,
+    content: PhantomData<fn() -> T>,
+}
+
+impl<T: ExtraRowContent> ExtraRowVersion<T> {
+    /// Wraps the value of [`ExtraRow::content_sql`].
+    pub(super) fn new(json: Option<&str>) -> Self {
+        Self { json: json.map(str::to_owned), content: PhantomData }
+    }
+
+    /// Returns `None` if the row is missing or empty.
+    pub(super) fn parse(&self) -> serde_json::Result<Option<T>> {
+        self.json.as_deref().map(serde_json::from_str).transpose()
+    }
+
+    fn of(content: Option<&T>) -> Result<Self, Failure> {
+        let json = content.map(serde_json::to_string).transpose();
+        let json = json.map_err(|error| Failure::definite(WRITING).cause(error))?;
+        Ok(Self { json: json.as_deref().map(to_ascii), content: PhantomData })
+    }
+
+    fn sql(&self) -> String {
+        self.json.as_deref().map_or_else(|| "NULL".to_owned(), literal)
+    }
+}
+
+impl<T: ExtraRowContent> ExtraRow<T> {
+    /// `owner` is the name of the set or the slot, whichever the row's kind is named after.
+    pub(super) fn of(owner: &str) -> Self {
+        let name_sql = literal(&format!("{owner}{}", T::KIND.suffix()));
+        Self { name_sql, content: PhantomData }
+    }
+
+    /// Returns an SQL expression for the row's JSON as text. The row is converted to JSON first,
+    /// because the table of an earlier release may lack `polled`.
+    pub(super) fn content_sql(&self) -> String {
+        let name = &self.name_sql;
+        format!("(SELECT to_jsonb(relay) ->> 'polled' FROM pgoutbox.relay WHERE slot = {name})")
+    }
+
+    /// Creates the row if necessary, and locks it until the caller's transaction ends.
+    pub(super) async fn lock(&self, session: &SqlSession, doing: &str) -> Result<(), Failure> {
+        let insert = self.insert_sql("NULL", "true");
+        let sql = format!("{insert} ON CONFLICT (slot) DO UPDATE SET updated_at = now()");
+        session.query(doing, &sql, &[]).await.map(drop)
+    }
+
+    /// Writes the row, which the caller's transaction has locked.
+    pub(super) async fn write_locked(
+        &self,
+        session: &SqlSession,
+        doing: &str,
+        content: &T,
+    ) -> Result<(), Failure> {
+        let json = ExtraRowVersion::of(Some(content))?.json;
+        let sql = format!("UPDATE pgoutbox.relay SET polled = $1 WHERE slot = {}", self.name_sql);
+        session.query(doing, &sql, &[&json]).await.map(drop)
+    }
+
+    /// Returns a statement that writes the row if the SQL `condition` holds.
+    pub(super) fn write_sql(&self, content: &T, condition: &str) -> Result<String, Failure> {
+        Ok(self.upsert_sql(&ExtraRowVersion::of(Some(content))?, condition))
+    }
+
+    /// Writes the row if it is still at the version `expected`, and the SQL `condition` holds. A
+    /// `content` of `None` empties it. Returns the new version, or `None` if nothing was written.
+    ///
+    /// This is one transaction, which suits a pooler, and it waits for no synchronous standby.
+    pub(super) async fn replace(
+        &self,
+        session: &SqlSession,
+        expected: &ExtraRowVersion<T>,
+        content: Option<&T>,
+        condition: &str,
+    ) -> Result<Option<ExtraRowVersion<T>>, Failure> {
+        let new = ExtraRowVersion::of(content)?;
+        let write = if expected.json.is_none() {
+            format!("{} WHERE relay.polled IS NULL", self.upsert_sql(&new, condition))
+        } else {
+            format!(
+                "UPDATE pgoutbox.relay SET polled = {}, updated_at = now()
+                 WHERE slot = {} AND polled = {} AND {condition}",
+                new.sql(),
+                self.name_sql,
+                expected.sql()
+            )
+        };
+        let sql = format!("SET LOCAL synchronous_commit = local; {write} RETURNING slot");
+        let is_written = session.has_rows(WRITING, BRIEF_LOCK_WAIT, &sql).await?;
+        Ok(is_written.then_some(new))
+    }
+
+    fn upsert_sql(&self, version: &ExtraRowVersion<T>, condition: &str) -> String {
+        let insert = self.insert_sql(&version.sql(), condition);
+        format!(
+            "{insert} ON CONFLICT (slot) DO UPDATE SET polled = excluded.polled, updated_at = now()"
+        )
+    }
+
+    fn insert_sql(&self, content_sql: &str, condition: &str) -> String {
+        format!(
+            "INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home, polled)
+             SELECT {}, '', 0, '0/0'::pg_lsn, NULL::oid, {content_sql}::text WHERE {condition}",
+            self.name_sql
+        )
+    }
+}
+
+/// Escapes the non-ASCII characters of `json`, so that a database of any encoding can store it.
+fn to_ascii(json: &str) -> String {
+    let mut ascii = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit).ok().filter(u8::is_ascii) {
+            Some(byte) => ascii.push(byte.into()),
+            None => write!(ascii, "\\u{unit:04x}").unwrap_or_default(),
+        }
+    }
+    ascii
+}
