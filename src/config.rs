@@ -232,6 +232,12 @@ impl<S> Config<S> {
         routes.flat_map(|route| [&route.target].into_iter().chain(route.dead_letter()))
     }
 
+    /// Returns a digest by which instances compare their configurations. It ignores the `http`
+    /// section, which may differ between them, and the secrets, which it must not help to guess.
+    pub fn digest(&self) -> String {
+        show::digest_without_http(&self.redacted_yaml)
+    }
+
     pub fn http_scheme(&self) -> &'static str {
         if self.http_tls.is_some() { "https" } else { "http" }
     }

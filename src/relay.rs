@@ -12,14 +12,17 @@
 //! | Other module | Responsibility |
 //! |---|---|
 //! | [`pause`] | An operator's pauses of sinks, and the channel on which a backend passes them in |
+//! | [`instances`] | What the instances of one relay know of each other, and which of them should deliver |
 //! | [`report`] | The state, status and recent history that a relay reports about itself |
 //! | [`parked`] | The types in which the core, the stores and the commands exchange parked events |
 //! | [`receipt`] | Packs receipts into the batches in which they are stored |
 //! | [`control`] | Carries an operator's requests, such as to retry or skip parked events, to the running session |
 //! | `stop` | The signal with which the process stops a relay, on shutdown or before a reload |
-//! | `standby` | Reports the relay's state, and tests its brokers, while another instance owns the stream |
+//! | `sink_test` | Tests the sinks, so that instances can compare their faults |
+//! | `standby` | Reports the relay's state while another instance owns the stream |
 
 pub mod pause;
+pub mod instances;
 pub mod report;
 pub mod parked;
 pub mod receipt;
@@ -31,6 +34,7 @@ pub mod backend;
 pub mod core;
 mod stop;
 mod driver;
+mod sink_test;
 mod standby;
 mod supervisor;
 

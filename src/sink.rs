@@ -57,6 +57,7 @@ use futures_util::future::BoxFuture;
 use crate::primitives::failure::Failure;
 use crate::routing::RoutedEvent;
 pub use broker_wait::BrokerWait;
+pub use fault::SinkFault;
 pub use kafka::ClusterIdentity;
 pub use mailbox::Mailbox;
 

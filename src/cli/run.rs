@@ -216,7 +216,8 @@ async fn run_relay(
             trial_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     }
 
-    let relay = Relay::new(config.clone(), AnyBackend::new(config)?, options)?;
+    let backend = AnyBackend::new(config, &options.instances)?;
+    let relay = Relay::new(config.clone(), backend, options)?;
     let service = Service::start(&relay, trial_listener).await?;
     let can_reload = config.file.is_some();
     let mut control_requests = signals::listen(can_reload)?;

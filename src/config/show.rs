@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
+use ring::digest::{Context, SHA256};
 use serde::ser::{Serialize, Serializer};
 
 use super::field::{Field, Yaml};
@@ -68,6 +69,22 @@ impl Annotations {
 pub(super) fn render_redacted_yaml(root: &Field<'_>) -> String {
     // Serialization cannot fail, because all map keys are strings and the output goes to a `String`.
     serde_saphyr::to_string(&RedactedField(root)).unwrap_or_default()
+}
+
+/// Hashes a result of [`render_redacted_yaml`], apart from its `http` section.
+pub(super) fn digest_without_http(redacted_yaml: &str) -> String {
+    let mut hash = Context::new(&SHA256);
+    let mut is_in_http = false;
+    for line in redacted_yaml.split_inclusive('\n') {
+        let begins_section = line.starts_with(char::is_alphabetic);
+        if begins_section {
+            is_in_http = line.starts_with("http:");
+        }
+        if !is_in_http {
+            hash.update(line.as_bytes());
+        }
+    }
+    hash.finish().as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Serializes a field with its defaults added and its secrets redacted.

@@ -12,7 +12,7 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `standby` | Waits until the slot or the lease is free |
+//! | `standby` | Waits until the slot or the lease is free, and yields them to a better instance |
 //! | `take` | Chooses what the next session does, and takes over the stored state for it |
 //! | `comparison` | Finds the parked events whose rows will be read again. [`UncomparedTables`] are the tables for which that has failed |
 //! | `first_start` | Finds the existing rows that a new relay skips |
@@ -37,7 +37,7 @@ pub use self::comparison::UncomparedTables;
 use self::lost::FailedSession;
 use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
-use self::standby::Standby;
+use self::standby::{Standby, Yielding};
 use self::take::Overlap;
 use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::outbox::Position;
@@ -52,6 +52,7 @@ use crate::postgres::source::preview::Preview;
 use crate::postgres::store;
 use crate::postgres::store::budget::{self, StallTimer};
 use crate::postgres::store::deployment::TrialPosition;
+use crate::postgres::store::instances::InstanceFollower;
 use crate::postgres::store::pause::PauseFollower;
 use crate::postgres::store::state::SessionAction;
 use crate::postgres::store::{
@@ -62,6 +63,7 @@ use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress, Storage, Stream,
 };
+use crate::relay::instances::InstanceChannel;
 use crate::relay::pause::PauseChannel;
 use crate::relay::report::journal::{Journal, Tone};
 use crate::relay::resend::Resender;
@@ -75,6 +77,8 @@ pub struct Postgres {
     pub settings: Settings,
     /// Passes the stored pauses to the relay. The monitor shares it.
     pub pauses: PauseFollower,
+    /// Keeps the relay in touch with its other instances. The monitor shares it.
+    pub instances: InstanceFollower,
     /// Lets the monitor wake the resend worker of the current session.
     pub resend_signal: ResendSignal,
     /// How the previous session failed. If this is `None`, the next stream starts at the slot's position.
@@ -111,6 +115,11 @@ impl Backend for Postgres {
             return Ok(Vec::new());
         }
         let (report, session) = preflight(config, &self.settings, PreflightPurpose::Start).await?;
+        self.follow_instances_if_stored(&report);
+        if let Some(session) = &session {
+            // Whether this instance yields must be known before it first tries to take the stream.
+            Box::pin(self.instances.refresh(session)).await;
+        }
         report.load_pauses_and_verify(session.as_ref(), &self.pauses).await?;
 
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
@@ -246,10 +255,15 @@ impl Backend for Postgres {
 
 impl Postgres {
     /// Parses the connection string, but does not connect.
-    pub fn new(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
+    pub fn new(
+        config: &Config<PostgresConfig>,
+        instances: InstanceChannel,
+    ) -> Result<Self, Failure> {
+        let settings = Settings::from_config(config)?;
         Ok(Self {
             source: config.source.clone(),
-            settings: Settings::from_config(config)?,
+            instances: InstanceFollower::new(config, &settings, instances),
+            settings,
             pauses: PauseFollower::new(&config.source),
             resend_signal: ResendSignal::default(),
             failed_session: None,
@@ -261,14 +275,22 @@ impl Postgres {
         })
     }
 
+    fn follow_instances_if_stored(&self, report: &Preflight) {
+        if report.view.as_ref().is_some_and(|view| view.stored.current_state().is_some()) {
+            self.instances.enable();
+        }
+    }
+
     /// Waits until no other process holds the lease or the slot, and returns the preflight report that shows this. It also
-    /// waits for the handover to a new shard, and recovers an invalidated slot if the configuration asks for that.
+    /// waits for the handover to a new shard, yields to a better instance, and recovers an invalidated slot if the configuration asks for that.
     async fn wait_until_free(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
     ) -> Result<Preflight, Failure> {
+        let mut yielding = Yielding::default();
         loop {
             let report = require_preflight(context.config, &self.settings).await?;
+            self.follow_instances_if_stored(&report);
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
             // With `RunFromTables`, the next session reads the tables directly, so it does not matter who holds the slot.
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
@@ -276,6 +298,10 @@ impl Postgres {
             let is_in_use = report.lease_holder.is_some() || (needs_slot && is_slot_held);
             if is_in_use && let Some(view) = &report.view {
                 Box::pin(self.resolve_ownership(context.config, &view.stored)).await?;
+            }
+
+            if is_in_use {
+                yielding = Yielding::default();
             }
 
             let awaits_reshard = report.is_pending(&context.config.source);
@@ -288,6 +314,10 @@ impl Postgres {
                 let known_primary = None;
                 self.warn_of_failover_loss(known_primary, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
+            } else if !yielding.is_over() && self.instances.channel.must_yield() {
+                let instances = &self.instances.channel;
+                Box::pin(yielding.wait(context, &self.settings, slot, needs_slot, instances))
+                    .await?;
             } else if report.recovers_slot {
                 self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
                 let session = client::connect(&self.settings, "pgoutbox check").await?;
@@ -405,6 +435,7 @@ impl Postgres {
         let holder = owner.holder.clone();
         self.pauses.refresh(session).await?;
         self.pauses.start_session(holder.clone());
+        self.instances.start_session(holder.clone());
 
         let receipts = self.receipts.writer(&config.source, owner);
         let content = store::worker::read_content(session, &holder, position).await?;

@@ -8,7 +8,8 @@
 //!
 //! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
 //! relay that stands by, is halted or cannot start. Before each sample, it also rereads the pauses of the sinks.
-//! If a sample finds an open resend, the monitor wakes the resend worker.
+//! If a sample finds an open resend, the monitor wakes the resend worker. Between samples, it
+//! lends its connection to the [`InstanceFollower`].
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
@@ -42,6 +43,7 @@ mod watcher;
 mod tables;
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::watch::{self, Receiver, Sender};
@@ -59,12 +61,14 @@ use crate::postgres::jobs::resend::ResendSignal;
 use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::{self, StandbySlot};
 use crate::postgres::replication::walsender::matching_standby_name;
+use crate::postgres::store::instances::InstanceFollower;
 use crate::postgres::store::members::{Members, SetStatus};
 use crate::postgres::store::pause::PauseFollower;
 use crate::primitives::backoff::BackoffPolicy;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::control::RequestSender;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::report::lag::LagReport;
 use listing::WalLister;
@@ -98,25 +102,21 @@ pub struct SlotMonitor {
 
 /// The relay and the server to monitor. A reload of the configuration replaces them.
 #[derive(Clone, Debug)]
-struct MonitorTarget {
-    config: Config<PostgresConfig>,
-    settings: Settings,
-    relay: Receiver<RelayStatus>,
-    pauses: PauseFollower,
-    resend_signal: ResendSignal,
+pub struct MonitorTarget {
+    pub config: Config<PostgresConfig>,
+    pub settings: Settings,
+    pub relay: Receiver<RelayStatus>,
+    pub pauses: PauseFollower,
+    pub instances: InstanceFollower,
+    /// Takes the requests that other instances forward to the relay.
+    pub requests: RequestSender,
+    pub resend_signal: ResendSignal,
 }
 
 impl SlotMonitor {
     /// Spawns the monitor task on the current Tokio runtime.
-    pub fn start(
-        config: &Config<PostgresConfig>,
-        settings: &Settings,
-        relay: Receiver<RelayStatus>,
-        pauses: PauseFollower,
-        resend_signal: ResendSignal,
-    ) -> Self {
-        let (targets, target) =
-            watch::channel(MonitorTarget::of(config, settings, relay, pauses, resend_signal));
+    pub fn start(target: MonitorTarget) -> Self {
+        let (targets, target) = watch::channel(target);
         let (sender, reports) = watch::channel(SlotReport::default());
         tokio::spawn(Monitor::new(sender, &target.borrow()).run(target.clone()));
         Self { reports, targets }
@@ -124,33 +124,34 @@ impl SlotMonitor {
 
     /// Switches to the relay that replaces the current one after a reload. The reports continue on the same channel. Earlier
     /// samples are kept if they are comparable, so that the lag and the forecasts continue too.
-    pub fn switch_to(
-        &self,
-        config: &Config<PostgresConfig>,
-        settings: &Settings,
-        relay: Receiver<RelayStatus>,
-        pauses: PauseFollower,
-        resend_signal: ResendSignal,
-    ) {
-        self.targets.send_replace(MonitorTarget::of(
-            config,
-            settings,
-            relay,
-            pauses,
-            resend_signal,
-        ));
+    pub fn switch_to(&self, target: MonitorTarget) {
+        self.targets.send_replace(target);
+    }
+
+    /// See [`InstanceFollower::leave`].
+    pub async fn leave_instances(&self) {
+        let instances = self.targets.borrow().instances.clone();
+        Box::pin(instances.leave()).await;
     }
 }
 
 impl MonitorTarget {
-    fn of(
-        config: &Config<PostgresConfig>,
-        settings: &Settings,
-        relay: Receiver<RelayStatus>,
-        pauses: PauseFollower,
-        resend_signal: ResendSignal,
-    ) -> Self {
-        Self { config: config.clone(), settings: settings.clone(), relay, pauses, resend_signal }
+    /// Exchanges entries with the other instances until `wait` completes, and returns its result.
+    async fn exchange_during<T>(
+        &self,
+        connection: &RenewedSession,
+        wait: impl Future<Output = T>,
+    ) -> T {
+        let Some(session) = connection.current() else { return wait.await };
+        let mut wait = pin!(wait);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut wait => return result,
+                () = sleep_until(self.instances.next_exchange_at()) => {}
+            }
+            Box::pin(self.instances.exchange_if_due(session, &self.requests)).await;
+        }
     }
 
     /// Returns whether the samples of the target `before` can be compared with this one's.
@@ -308,6 +309,7 @@ impl Monitor {
             }
 
             target.pauses.synchronize(session).await;
+            Box::pin(target.instances.exchange_if_due(session, &target.requests)).await;
 
             // The state is read first, because it may change while the server answers.
             let state = relay.borrow().state.name();
@@ -332,18 +334,21 @@ impl Monitor {
 
             if !has_slot {
                 // Counting the backlog is expensive, so a renewal alone causes no sample.
-                renew_until_tick(connection, &mut ticks, &mut drained_revision).await?;
+                renew_until_tick(target, connection, &mut ticks, &mut drained_revision).await?;
                 continue;
             }
             let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
             let max_delay = idle::max_sample_delay(&self.reports.borrow());
-            tokio::select! {
-                _ = ticks.tick() => {}
-                () = sleep(max_delay.unwrap_or_default()), if max_delay.is_some() => ticks.reset(),
-                () = until_state_changes(&mut relay, state) => ticks.reset(),
-                () = until_pauses_applied(&mut drained_revision) => ticks.reset(),
-                () = sleep_until(renew_at) => ticks.reset(),
-            }
+            let next_sample = async {
+                tokio::select! {
+                    _ = ticks.tick() => {}
+                    () = sleep(max_delay.unwrap_or_default()), if max_delay.is_some() => ticks.reset(),
+                    () = until_state_changes(&mut relay, state) => ticks.reset(),
+                    () = until_pauses_applied(&mut drained_revision) => ticks.reset(),
+                    () = sleep_until(renew_at) => ticks.reset(),
+                }
+            };
+            target.exchange_during(connection, next_sample).await;
         }
     }
 
@@ -578,16 +583,22 @@ fn danger_to_log(
 
 /// Waits for the next tick or an applied pause, and renews the connection whenever that is due.
 async fn renew_until_tick(
+    target: &MonitorTarget,
     connection: &mut RenewedSession,
     ticks: &mut Interval,
     drained_revision: &mut Receiver<Option<u64>>,
 ) -> Result<(), Failure> {
     loop {
         let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
-        tokio::select! {
-            _ = ticks.tick() => return Ok(()),
-            () = until_pauses_applied(drained_revision) => return Ok(()),
-            () = sleep_until(renew_at) => {}
+        let is_sample_due = async {
+            tokio::select! {
+                _ = ticks.tick() => true,
+                () = until_pauses_applied(drained_revision) => true,
+                () = sleep_until(renew_at) => false,
+            }
+        };
+        if target.exchange_during(connection, is_sample_due).await {
+            return Ok(());
         }
         // `get` renews a connection that is due.
         connection.get().await?;

@@ -17,6 +17,7 @@
 //! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
 //! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
 //! | `pause` | The paused sinks, and each relay's acknowledgement of them |
+//! | `instances`, `forwarding` | The entries of a relay's instances, and the requests that a standby passes to the active one |
 //! | `extra_row`, `orphans` | The rows of `pgoutbox.relay` that describe no relay, and those of them whose relays were dropped |
 //! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether all rows committed before a given time are settled |
 //! | `pending` | Counting and discarding the events that wait outside the outbox tables |
@@ -39,6 +40,8 @@ pub mod lease;
 mod mirror;
 pub mod incomplete;
 pub mod pause;
+pub mod forwarding;
+pub mod instances;
 mod orphans;
 mod write;
 pub mod created_slot;

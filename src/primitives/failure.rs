@@ -69,6 +69,17 @@ pub const CLASS_NAMES: [(FailureClass, &str); 5] = [
     (FailureClass::Configuration, "configuration"),
 ];
 
+impl FailureClass {
+    /// Returns the text in [`CLASS_NAMES`].
+    pub fn name(self) -> &'static str {
+        CLASS_NAMES.iter().find(|(class, _)| *class == self).map_or("fixable", |(_, name)| name)
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        CLASS_NAMES.iter().find(|(_, known)| *known == name).map(|(class, _)| *class)
+    }
+}
+
 impl Failure {
     /// Creates a failure. By convention, `message` starts in lowercase, and names the affected object in backticks.
     pub fn new(class: FailureClass, message: impl Into<String>) -> Self {

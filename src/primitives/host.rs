@@ -6,3 +6,8 @@ pub fn name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
+
+/// Names this process for operators, as in `pid 7 on web-1`.
+pub fn describe_process() -> String {
+    format!("pid {} on {}", std::process::id(), name())
+}

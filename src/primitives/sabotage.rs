@@ -129,6 +129,12 @@ pub enum Fault {
     DieBeforeReturn,
     /// Aborts the process just after delivered events are removed from the store.
     DieAfterReturn,
+    /// Aborts a standby just after it has stored a request for the active instance.
+    DieAfterStoringRequest,
+    /// Aborts the active instance just after it has accepted a forwarded request.
+    DieAfterAcceptingRequest,
+    /// Aborts the active instance after it has run a forwarded request, before it stores the answer.
+    DieBeforeStoringAnswer,
     /// Ends the resend of a key without repeating the live events that arrived meanwhile, so the key ends on a stale event.
     EndStale,
     /// Sends a key's held events before its last parked event has been removed from the store.

@@ -160,6 +160,8 @@ struct QueuedRequest {
     pending: PendingRequest,
     /// Tells the sender that the relay has accepted the request. The sender closes this channel when it stops waiting.
     accepted: oneshot::Sender<()>,
+    /// The request must not begin after this time, even if the process was suspended until then.
+    deadline: Instant,
 }
 
 impl RequestSender {
@@ -191,11 +193,20 @@ impl RequestSender {
     /// Fails if the request is invalid, if the relay answers with a failure, or if no answer arrives in time. A request that
     /// the relay has not accepted by then, because it is not streaming, is never executed. An accepted one may still complete.
     pub async fn send_request(&self, request: ParkedRequest) -> Result<ParkedAnswer, Failure> {
+        self.send_request_until(request, Instant::now() + REQUEST_TIMEOUT).await
+    }
+
+    /// Like [`Self::send_request`], but waits only until `deadline`.
+    pub async fn send_request_until(
+        &self,
+        request: ParkedRequest,
+        deadline: Instant,
+    ) -> Result<ParkedAnswer, Failure> {
         request.validate()?;
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (answer, answer_receiver) = oneshot::channel();
         let (accepted, mut accepted_receiver) = oneshot::channel();
-        let queued = QueuedRequest { pending: PendingRequest { request, answer }, accepted };
+        let queued =
+            QueuedRequest { pending: PendingRequest { request, answer }, accepted, deadline };
 
         let acceptance = timeout_at(deadline, async {
             self.requests.send(queued).await.ok()?;
@@ -240,9 +251,9 @@ impl RequestReceiver {
     /// method is cancel-safe.
     pub async fn recv(&mut self) -> Option<PendingRequest> {
         loop {
-            let QueuedRequest { pending, accepted } = self.requests.recv().await?;
+            let QueuedRequest { pending, accepted, deadline } = self.requests.recv().await?;
             // If the sender has stopped waiting, the operator no longer expects the request to run, so it is discarded.
-            if accepted.send(()).is_ok() {
+            if Instant::now() < deadline && accepted.send(()).is_ok() {
                 return Some(pending);
             }
         }

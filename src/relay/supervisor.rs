@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, warn};
 
@@ -28,13 +29,14 @@ use super::backend::{Backend, OpenContext, Opened, Stream};
 use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
 use super::driver::{Driver, RelayChannels, SessionOutcome};
+use super::instances::{InstanceChannel, Presence, Standing, TestedFault};
 use super::pause::PauseChannel;
 use super::report::journal::Journal;
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
 use super::report::state::{RelayStatus, ReportedFailure, State, Statement};
-use super::standby::Readiness;
 use super::stop::StopSignal;
+use super::{sink_test, standby};
 use crate::config::{Config, OnHalt};
 use crate::net::registry::LoadedSchemas;
 use crate::primitives::backoff::BackoffPolicy;
@@ -63,6 +65,8 @@ pub struct Options {
     pub is_reload: bool,
     /// The web UI's history, which is carried over from earlier relays in this process.
     pub journal: Journal,
+    /// What this process knows of the relay's instances. The backend must have the same channel.
+    pub instances: InstanceChannel,
     /// IDs of events to skip if they are undeliverable (`run --skip`).
     pub skip: Vec<String>,
     /// Whether a failure at startup that `pgoutbox recover` repairs halts the relay instead of
@@ -100,9 +104,10 @@ pub struct Relay<B> {
     has_streamed: bool,
     /// See [`Options::awaits_recovery`].
     awaits_recovery: bool,
-    /// Whether this instance has passed a test of its brokers. It reports the state `standby` only afterwards, because it
-    /// might otherwise be unable to deliver when it takes over.
-    readiness: Readiness,
+    /// See [`Options::instances`].
+    pub instances: InstanceChannel,
+    /// The faults that the test before a reload has found. It is `None` without such a test.
+    reload_faults: Option<Vec<TestedFault>>,
     /// The sending end of `requests`.
     request_sender: RequestSender,
     /// Operators' requests, such as to retry or skip parked events.
@@ -144,7 +149,8 @@ impl<B: Backend> Relay<B> {
             has_streamed: options.is_reload,
             awaits_recovery: options.awaits_recovery,
             schemas: Arc::default(),
-            readiness: Readiness::default(),
+            instances: options.instances,
+            reload_faults: None,
             request_sender,
             requests,
         })
@@ -171,6 +177,7 @@ impl<B: Backend> Relay<B> {
     ///
     /// Returns the failure that prevented the start or, with `on_halt: exit`, that halted the relay.
     pub async fn run(mut self, mut stop: StopSignal) -> Result<(), Failure> {
+        let _sink_test_task = self.join_instances();
         let mut attempts = 0;
         let liveness = self.liveness.clone();
         let mut pipeline = loop {
@@ -181,6 +188,12 @@ impl<B: Backend> Relay<B> {
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
+                    let lacks_broker = self.sink_failure.is_some();
+                    self.instances.set_presence(if lacks_broker {
+                        Presence::LacksBroker
+                    } else {
+                        Presence::Idle
+                    });
                     // Only a setback keeps the relay halted, and there can be none before the first session.
                     let stays_halted = false;
                     let backoff = self.handle_failure(failure, stays_halted)?;
@@ -197,6 +210,19 @@ impl<B: Backend> Relay<B> {
             sink.stop(SINK_CLOSE_TIMEOUT).await;
         }
         result
+    }
+
+    /// Makes this relay the one that speaks for the process among the instances. The sinks are
+    /// tested as needed until the returned set is dropped.
+    fn join_instances(&mut self) -> JoinSet<Infallible> {
+        self.instances.set_config_digest(self.config.digest());
+        self.instances.set_presence(Presence::Idle);
+        if let Some(faults) = self.reload_faults.take() {
+            // The other instances at the start of that test are unknown.
+            let others = self.instances.roster().others;
+            self.instances.update_standing(|standing| standing.record_test(faults, &[], &others));
+        }
+        sink_test::spawn(self.config.clone(), self.pause_channel.clone(), self.instances.clone())
     }
 
     /// Opens the backend and runs sessions, until the relay is stopped or must exit.
@@ -219,6 +245,7 @@ impl<B: Backend> Relay<B> {
                     let end = self.run_session(pipeline, *stream, &mut stop).await;
                     // Until the next session, no new event is read or sent.
                     self.publisher.update(|status| status.can_deliver = false);
+                    self.instances.set_presence(Presence::Idle);
                     match end {
                         SessionOutcome::Stopped => return Ok(()),
                         SessionOutcome::Exit(failure) => return Err(failure),
@@ -251,10 +278,13 @@ impl<B: Backend> Relay<B> {
                     }
                 }
                 Ok(Opened::Standby(state)) => {
-                    self.publisher.set_state(state);
+                    self.publisher.set_state(standby::enter_state(&self.instances, state));
                     RETRY_BACKOFF
                 }
-                Err(failure) => self.handle_failure(failure, pipeline.setback.is_some())?,
+                Err(failure) => {
+                    self.instances.set_presence(Presence::Idle);
+                    self.handle_failure(failure, pipeline.setback.is_some())?
+                }
             };
 
             let idle_pipeline = Mutex::new(&mut *pipeline);
@@ -267,15 +297,10 @@ impl<B: Backend> Relay<B> {
 
     /// Opens the backend, and keeps the status up to date while that waits, for example for another instance's slot.
     async fn open(&mut self, pipeline: &mut Pipeline) -> Result<Opened<B::Source>, Failure> {
-        // An instance that has already run a session need not test its brokers before it reports `standby`.
-        if self.has_streamed {
-            self.readiness = Readiness::proven();
-        }
-
-        let Self { config, backend, metrics, journal, publisher, readiness, pause_channel, .. } =
+        let Self { config, backend, metrics, journal, publisher, instances, pause_channel, .. } =
             self;
         // While it waits, the backend reports its state on this channel. `publish_states` passes each state on, except that
-        // it shows a standby as starting or blocked until its brokers have passed their test.
+        // it shows a standby as starting or blocked unless it is fit to take over.
         let (waiting, states) = watch::channel(State::default());
         let window = &pipeline.window().clone();
         let has_setback = pipeline.setback.is_some();
@@ -298,7 +323,7 @@ impl<B: Backend> Relay<B> {
 
         tokio::select! {
             opened = backend.open(context) => opened,
-            never = readiness.publish_states(config, pause_channel, states, publish) => match never {},
+            never = standby::publish_states(instances, states, publish) => match never {},
             never = tend_idle_sinks(publisher, &pipeline, config, pause_channel) => match never {},
         }
     }
@@ -310,6 +335,8 @@ impl<B: Backend> Relay<B> {
         stop: &mut StopSignal,
     ) -> SessionOutcome<B::Source> {
         self.has_streamed = true;
+        self.instances.update_standing(Standing::record_session);
+        self.instances.set_presence(Presence::Active);
         let Self { config, sink_reports, requests, publisher, liveness, pause_channel, .. } = self;
         Driver::new(
             pipeline,

@@ -17,12 +17,14 @@ use crate::postgres::backend::{Postgres, PostgresSource};
 use crate::postgres::jobs::audit::Auditor;
 use crate::postgres::jobs::retention::Cleaner;
 use crate::postgres::jobs::schedule::start_mover;
+use crate::postgres::store::forwarding::RequestForwarder;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::relay::backend::{
     Backend, Notice, OpenContext, Opened, RecurringFailure, SettledProgress,
 };
+use crate::relay::instances::InstanceChannel;
 use crate::relay::pause::PauseChannel;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::relay::source::{Health, Source};
@@ -54,13 +56,22 @@ macro_rules! either {
 
 impl AnyBackend {
     /// Creates the backend for the configured source, without connecting to the database.
-    pub fn new(config: &Config) -> Result<Self, Failure> {
+    pub fn new(config: &Config, instances: &InstanceChannel) -> Result<Self, Failure> {
         match &config.source {
-            SourceConfig::Postgres(source) => {
-                Ok(Self::Postgres(Postgres::new(&config.for_postgres(source))?.into()))
-            }
+            SourceConfig::Postgres(source) => Ok(Self::Postgres(
+                Postgres::new(&config.for_postgres(source), instances.clone())?.into(),
+            )),
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => Ok(Self::Cassandra(Cassandra::new(source).into())),
+        }
+    }
+
+    /// Returns the means to pass a request to the active instance, if this backend has any.
+    pub fn request_forwarder(&self) -> Option<Arc<RequestForwarder>> {
+        match self {
+            Self::Postgres(postgres) => postgres.instances.forwarder.clone(),
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra(_) => None,
         }
     }
 

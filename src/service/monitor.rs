@@ -4,7 +4,8 @@
 use tokio::sync::watch;
 
 use super::backend::AnyBackend;
-use crate::postgres::monitor::{SlotMonitor, SlotReport};
+use crate::postgres::backend::Postgres;
+use crate::postgres::monitor::{MonitorTarget, SlotMonitor, SlotReport};
 use crate::relay::Relay;
 
 /// A running monitor, which stops when it is dropped.
@@ -22,13 +23,9 @@ pub enum Monitor {
 impl Monitor {
     pub fn start(relay: &Relay<AnyBackend>) -> Self {
         match &relay.backend {
-            AnyBackend::Postgres(postgres) => Self::Postgres(SlotMonitor::start(
-                &relay.config.for_postgres(&postgres.source),
-                &postgres.settings,
-                relay.status(),
-                postgres.pauses.clone(),
-                postgres.resend_signal.clone(),
-            )),
+            AnyBackend::Postgres(postgres) => {
+                Self::Postgres(SlotMonitor::start(target_of(relay, postgres)))
+            }
             #[cfg(feature = "cassandra")]
             AnyBackend::Cassandra(cassandra) => {
                 let (sender, reports) = watch::channel(SlotReport::default());
@@ -48,16 +45,19 @@ impl Monitor {
     pub fn switch_to(&mut self, relay: &Relay<AnyBackend>) {
         match (&self, &relay.backend) {
             (Self::Postgres(monitor), AnyBackend::Postgres(postgres)) => {
-                monitor.switch_to(
-                    &relay.config.for_postgres(&postgres.source),
-                    &postgres.settings,
-                    relay.status(),
-                    postgres.pauses.clone(),
-                    postgres.resend_signal.clone(),
-                );
+                monitor.switch_to(target_of(relay, postgres));
             }
             #[cfg(feature = "cassandra")]
             _ => *self = Self::start(relay),
+        }
+    }
+
+    /// Tells the relay's other instances that this process is about to exit.
+    pub async fn leave_instances(&self) {
+        match self {
+            Self::Postgres(monitor) => monitor.leave_instances().await,
+            #[cfg(feature = "cassandra")]
+            Self::Cassandra { .. } => {}
         }
     }
 
@@ -67,5 +67,17 @@ impl Monitor {
             #[cfg(feature = "cassandra")]
             Self::Cassandra { reports, .. } => reports.clone(),
         }
+    }
+}
+
+fn target_of(relay: &Relay<AnyBackend>, postgres: &Postgres) -> MonitorTarget {
+    MonitorTarget {
+        config: relay.config.for_postgres(&postgres.source),
+        settings: postgres.settings.clone(),
+        relay: relay.status(),
+        pauses: postgres.pauses.clone(),
+        instances: postgres.instances.clone(),
+        requests: relay.request_sender(),
+        resend_signal: postgres.resend_signal.clone(),
     }
 }

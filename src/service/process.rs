@@ -97,6 +97,16 @@ impl Service {
     /// and the alerts keep their state from one relay to the next.
     pub async fn run(
         mut self,
+        relay: Relay<AnyBackend>,
+        control_requests: ControlReceiver,
+    ) -> Result<(), Failure> {
+        let outcome = Box::pin(self.run_relays(relay, control_requests)).await;
+        self.monitor.leave_instances().await;
+        outcome
+    }
+
+    async fn run_relays(
+        &mut self,
         mut relay: Relay<AnyBackend>,
         mut control_requests: ControlReceiver,
     ) -> Result<(), Failure> {
@@ -251,6 +261,7 @@ async fn run_until_stop_or_reload(
         is_reload: true,
         journal: journal.clone(),
         skip: relay.skip.clone(),
+        instances: relay.instances.clone(),
         ..Options::default()
     };
     let _background_jobs =
@@ -371,7 +382,7 @@ async fn prepare_relay(
     }
 
     let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
-    let backend = AnyBackend::new(&config)?;
+    let backend = AnyBackend::new(&config, &options.instances)?;
     let mut next = Relay::new(config, backend, options)?;
     next.check_reload(running).await?;
 

@@ -1,5 +1,7 @@
 //! Identifies a sink's startup failure, so that a reload can tell a new fault from one the relay already has.
 
+use siphasher::sip::SipHasher13;
+
 use super::{Mailbox, Report};
 use crate::config::SinkConfig;
 use crate::primitives::failure::{Failure, FailureClass};
@@ -8,6 +10,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 #[derive(Debug)]
 pub struct SinkFault<'a> {
     pub failure: Failure,
+    pub sink_name: String,
     sink: &'a SinkConfig,
     /// `None` if the whole sink failed.
     destination: Option<String>,
@@ -16,14 +19,37 @@ pub struct SinkFault<'a> {
 impl<'a> SinkFault<'a> {
     /// Describes a failed test start. It takes the failing destination, if any, from the reports in
     /// the sink's `mailbox`.
-    pub(super) fn new(sink: &'a SinkConfig, failure: Failure, mailbox: &Mailbox) -> Self {
+    pub(super) fn new(
+        sink_name: String,
+        sink: &'a SinkConfig,
+        failure: Failure,
+        mailbox: &Mailbox,
+    ) -> Self {
         let mut reports = Vec::new();
         mailbox.take(&mut reports);
         let destination = reports.into_iter().find_map(|report| match report {
             Report::Blocked { destination, .. } => destination,
             _ => None,
         });
-        Self { failure, sink, destination }
+        Self { failure, sink_name, sink, destination }
+    }
+
+    /// Hashes what [`Self::is_same_as`] compares, for other instances. It leaves out the client's
+    /// settings, which can be secret. Instances of different versions compare their digests, so the
+    /// computation must not change.
+    pub fn digest(&self) -> String {
+        let class = self.failure.class();
+        let code = self.failure.error_code().filter(|_| class != FailureClass::Transient);
+        let servers = Vec::from_iter(self.sink.server_addresses()).join(",");
+        let destination = self.destination.as_deref();
+        let parts = [
+            self.sink.messaging_system(),
+            &servers,
+            class.name(),
+            code.unwrap_or(""),
+            destination.unwrap_or(""),
+        ];
+        format!("{:016x}", SipHasher13::new().hash(parts.join("\n").as_bytes()))
     }
 
     /// Whether both are the same error for the same brokers and destination.
@@ -70,7 +96,7 @@ mod tests {
             let failure = Failure::fixable(message).code(code);
             let destination = Some(topic.to_owned());
             mailbox.put(Report::Blocked { destination, failure: failure.clone() });
-            SinkFault::new(sink, failure, &mailbox)
+            SinkFault::new("events".to_owned(), sink, failure, &mailbox)
         };
         let known = fault(&sink_a, "orders", "DENIED", "after 3 ms");
         assert!(known.is_same_as(&fault(&sink_a, "orders", "DENIED", "after 5 ms")));

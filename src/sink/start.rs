@@ -163,7 +163,7 @@ pub async fn probe_for_faults<'a>(
     let mut faults = Vec::new();
     for (probe, sink, mailbox) in probes {
         if let Err(failure) = probe.outcome {
-            faults.push(SinkFault::new(sink, failure, &mailbox));
+            faults.push(SinkFault::new(probe.sink, sink, failure, &mailbox));
         }
     }
     Ok(faults)

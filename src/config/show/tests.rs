@@ -183,3 +183,17 @@ fn passwords_in_other_drivers_connection_strings_are_hidden() {
         assert!(!shown.contains("hush"), "{shown}");
     }
 }
+
+#[test]
+fn the_digest_ignores_only_secrets_and_the_http_section() {
+    let digest = |password: &str, settings: &str| {
+        let text = format!(
+            "{{source: {{postgres: {{url: 'postgres://me:{password}@db/shop'}}}}, {settings}}}"
+        );
+        Config::parse(&text, /* file */ None, /* env */ &|_| None).unwrap().digest()
+    };
+    let original = digest("hush", "http: {listen: '127.0.0.1:1'}");
+    assert_eq!(digest("rotated", "http: {listen: '127.0.0.1:2'}"), original);
+    assert_ne!(digest("hush", "max_rate: 5"), original);
+    assert_ne!(digest("hush", "monitor: {interval: 7s}"), original);
+}

@@ -15,9 +15,11 @@ use crate::postgres::replication::slot::{self, Holder};
 use crate::postgres::store::lease;
 use crate::postgres::store::members::{Member, Members};
 use crate::primitives::failure::Failure;
+use crate::primitives::sabotage;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::relay::backend::OpenContext;
+use crate::relay::instances::InstanceChannel;
 use crate::relay::report::state::State;
 
 /// How often a standby checks whether it can take over. No events flow between the holder's exit and the next check.
@@ -25,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A relay sends its walsender a status update at least every 10 s. A holder that sends none for this long is presumed dead,
 /// although the server has not noticed yet.
 const MAX_HOLDER_SILENCE: Duration = Duration::from_secs(15);
+/// How long an instance that yields leaves a free stream to the others.
+const YIELD_DURATION: Duration = Duration::from_secs(30);
 /// SQLSTATE of a slot that another process holds.
 pub const SLOT_ACTIVE: &str = "55006";
 
@@ -171,6 +175,54 @@ impl Standby {
             return State::Standby { holder: holder_text };
         };
         State::Blocked { reason }
+    }
+}
+
+/// Measures for how long an instance that [must yield](InstanceChannel::must_yield) has seen the
+/// stream free. It counts checks, because the others cannot take over while the server hangs.
+#[derive(Debug, Default)]
+pub struct Yielding {
+    free_checks: u32,
+    /// Whether this process has kept the stream for itself with the lease.
+    holds_lease: bool,
+}
+
+impl Yielding {
+    /// Whether this instance may take the stream now.
+    pub fn is_over(&self) -> bool {
+        // Tests can shorten the duration through `sabotage::max_wait`.
+        let duration = YIELD_DURATION.min(sabotage::max_wait().saturating_mul(3));
+        self.holds_lease || CHECK_INTERVAL * self.free_checks >= duration
+    }
+
+    /// Waits until the stream is taken, this instance may take it, or the preflight checks are due
+    /// again. `needs_slot` says whether a holder of the slot has the stream.
+    pub async fn wait(
+        &mut self,
+        context: OpenContext<'_, PostgresConfig>,
+        settings: &Settings,
+        slot: &str,
+        needs_slot: bool,
+        instances: &InstanceChannel,
+    ) -> Result<(), Failure> {
+        let wait = StandbyWait::begin(context.config, settings).await?;
+        self.holds_lease = lease::is_own(&wait.session, slot).await?;
+        while let Some(session) = wait.session()
+            && !self.is_over()
+            && instances.must_yield()
+        {
+            let is_slot_held = needs_slot
+                && slot::describe(session, slot).await?.is_some_and(|it| it.holder.is_some());
+            if is_slot_held || lease::other_holder(session, slot).await?.is_some() {
+                self.free_checks = 0;
+                break;
+            }
+            // The supervisor replaces this state with the reason why the instance yields.
+            context.waiting_state.send_replace(State::default());
+            sleep(CHECK_INTERVAL).await;
+            self.free_checks += 1;
+        }
+        Ok(())
     }
 }
 

@@ -100,6 +100,11 @@ impl RenewedSession {
         Ok((&open.session, self.generation))
     }
 
+    /// Returns the connection as it is, even if it is lost or due for renewal.
+    pub fn current(&self) -> Option<&SqlSession> {
+        self.open.as_ref().map(|open| &open.session)
+    }
+
     /// Returns the time at which the open connection is due for renewal.
     pub fn renew_at(&self) -> Option<Instant> {
         self.open.as_ref().map(|open| open.renew_at)

@@ -43,6 +43,13 @@ pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<Str
     Ok(holder.and_then(|process| process.split(IDENTITY_SEPARATOR).next()).map(str::to_owned))
 }
 
+/// Whether this process holds the lease of the relay `name`.
+pub async fn is_own(session: &SqlSession, name: &str) -> Result<bool, Failure> {
+    let sql = "SELECT FROM pgoutbox.relay WHERE slot = $1 AND held_by = $2 AND held_until > clock_timestamp()";
+    let me = ThisProcess::new().name;
+    Ok(session.query_opt("reading the polling lease", sql, &[&name, &me]).await?.is_some())
+}
+
 /// Gives this process the lease for [`LEASE_DURATION`], unless the session of `holder` is fenced.
 pub async fn take(session: &SqlSession, holder: &EpochHolder) -> Result<(), Failure> {
     // A local commit does not wait for a synchronous standby.

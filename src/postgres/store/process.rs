@@ -31,8 +31,8 @@ impl ThisProcess {
             .zip(namespace)
             .map(|(boot, namespace)| format!("{boot}/{}/", namespace.display()));
         let name = format!(
-            "pid {pid} on {}{IDENTITY_SEPARATOR}{}{pid}/{}",
-            host::name(),
+            "{}{IDENTITY_SEPARATOR}{}{pid}/{}",
+            host::describe_process(),
             pid_scope.as_deref().unwrap_or("unknown/"),
             start_time(pid).unwrap_or_default()
         );

@@ -17,6 +17,7 @@ use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::backend::{Backend, Notice};
 use crate::relay::core::{Dispatch, Pipeline};
 use crate::relay::report::state::{BlockedDestination, RelayStatus, SinkStatus};
+use crate::relay::sink_test;
 use crate::sink::start::{self, StartMode};
 use crate::sink::{BrokerWait, Mailbox};
 
@@ -42,6 +43,7 @@ impl<B: Backend> Relay<B> {
                 }
             }
         }
+        self.reload_faults = Some(faults.iter().map(sink_test::describe_fault).collect());
         let mut failures = faults.into_iter().map(|fault| fault.failure);
         self.sink_failure = failures.find(|failure| failure.class() == FailureClass::Transient);
         self.load_schemas().await
@@ -122,13 +124,16 @@ impl<B: Backend> Relay<B> {
 
         // If its only sink cannot start, a relay keeps retrying without opening the stream. That leaves the stream to another instance,
         // which may be able to reach the broker. But WAL accumulates meanwhile, so the relay starts without the broker, and parks events,
-        // once the WAL budget is exceeded. After a reload, the sink has already been started.
+        // once the WAL budget is exceeded. It also does so if the other instances share the outage,
+        // so that it can replace them. After a reload, the sink has already been started.
         //
         // `startup_failure` is set only for such a start, and holds the sink's failure from the previous attempt.
         let has_started_sinks = self.started_sinks.len() == self.config.sinks.len();
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
-                if has_started_sinks || self.backend.is_over_budget(&self.config).await? =>
+                if has_started_sinks
+                    || self.instances.standing().shares_outage()
+                    || self.backend.is_over_budget(&self.config).await? =>
             {
                 Some(failure)
             }

@@ -1,0 +1,335 @@
+//! Carries an operator's request from a standby to the active instance, and its answer back,
+//! through the [extra row](super::extra_row) `<slot>/request/state`.
+//!
+//! ```text
+//!  empty ── standby ──▶ Waiting ── active ──▶ Accepted ── active ──▶ Answered or Failed
+//!    ▲                     │ standby withdraws                              │ standby
+//!    └─────────────────────┴────────────────────────────────────────────────┘
+//! ```
+//!
+//! Each step replaces exactly the version that its instance has read, so a request is either
+//! accepted once or withdrawn. Only the session that was current when it was stored can accept it,
+//! so a failover that loses either step does not revive it. The standby reports that a request was
+//! not carried out only if it never stored it or has withdrawn it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::extra_row::{
+    BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion, NOW_MICROS_SQL,
+};
+use super::parked::EpochHolder;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::quote::literal;
+use crate::primitives::advice::{PARKED_LIST, STATUS};
+use crate::primitives::failure::{Failure, FailureClass};
+use crate::primitives::sabotage::{self, Fault};
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest, RequestSender};
+
+// The next three limits count from the arrival of a request. They end before the HTTP endpoint
+// closes its connection, so that the operator receives every outcome.
+
+/// Until when the standby tries to connect and waits for the row.
+const STORE_LIMIT: Duration = Duration::from_secs(4);
+/// Until when the active instance may begin the request, and waits for its result.
+const RUN_LIMIT: Duration = Duration::from_secs(8);
+/// Until when the standby waits for the answer.
+const ANSWER_LIMIT: Duration = Duration::from_millis(8500);
+
+/// How long a stored request may wait to be accepted.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A request is accepted only if at least this time is left to run it.
+const MIN_RUN_TIME: Duration = Duration::from_millis(1500);
+/// How long after `answer_by` the row stays reserved, so that the standby can read the answer.
+const COLLECTION_TIME: Duration = Duration::from_secs(1);
+/// How long the standby tries to empty the row before it returns the answer.
+const CLEAR_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const READING: &str = "reading the forwarded request in `pgoutbox.relay`";
+
+/// The content of the row. Its times are by the database's clock.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct ForwardedRequest {
+    id: String,
+    /// The epoch of the session that may accept the request.
+    epoch: i64,
+    accept_by: Timestamp,
+    answer_by: Timestamp,
+    stage: RequestStage,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum RequestStage {
+    /// Holds a [`ParkedRequest`], which may be one that only a newer version can parse.
+    Waiting(Value),
+    Accepted,
+    Answered(ParkedAnswer),
+    /// `class` is the name of the failure's class, which determines the HTTP status.
+    Failed {
+        class: String,
+        error: String,
+        fix: Option<String>,
+    },
+}
+
+impl ExtraRowContent for ForwardedRequest {
+    const KIND: ExtraRowKind = ExtraRowKind::Request;
+}
+
+impl ForwardedRequest {
+    /// Whether the session with `epoch` may accept this request at `now`.
+    pub(super) fn awaits(&self, epoch: i64, now: Timestamp) -> bool {
+        matches!(self.stage, RequestStage::Waiting(_))
+            && self.epoch == epoch
+            && now < self.accept_by
+    }
+
+    /// Whether the request still needs the row. One whose standby has died frees it by expiring.
+    fn occupies_row(&self, now: Timestamp) -> bool {
+        match self.stage {
+            RequestStage::Waiting(_) => now < self.accept_by,
+            _ => now < later(self.answer_by, COLLECTION_TIME),
+        }
+    }
+}
+
+/// The row, with the relay's epoch and the server's time at which it was read.
+#[derive(Debug)]
+pub(super) struct RequestReading {
+    pub(super) version: ExtraRowVersion<ForwardedRequest>,
+    pub(super) epoch: i64,
+    pub(super) now: Timestamp,
+    /// A time on this machine that is not later than `now`.
+    pub(super) began: Instant,
+}
+
+impl RequestReading {
+    /// Returns the request, or `None` if the row is empty or unreadable.
+    pub(super) fn request(&self) -> Option<ForwardedRequest> {
+        self.version.parse().ok().flatten()
+    }
+}
+
+/// What has certainly happened to a request.
+enum RequestOutcome {
+    /// The request never runs, for this reason.
+    NotCarriedOut(&'static str),
+    /// The active instance has stored `result` in this version of the row.
+    Ran { result: Result<ParkedAnswer, Failure>, version: ExtraRowVersion<ForwardedRequest> },
+}
+
+/// Forwards and serves the requests of one relay. Each takes a connection of its own, so that it
+/// neither waits for the monitor's samples nor delays them.
+#[derive(Clone, Debug)]
+pub struct RequestForwarder {
+    pub(super) slot: String,
+    settings: Settings,
+    application_name: String,
+}
+
+impl RequestForwarder {
+    pub(super) fn new(relay_name: &str, slot: &str, settings: &Settings) -> Self {
+        Self {
+            slot: slot.to_owned(),
+            settings: settings.clone(),
+            application_name: format!("pgoutbox:{relay_name} request"),
+        }
+    }
+
+    /// Has the active instance run `request`, which arrived at `received_at`, and returns its
+    /// answer. If this is canceled, the row stays occupied until the request expires.
+    ///
+    /// # Errors
+    ///
+    /// Returns the active instance's failure, or one that says whether the request may have run.
+    pub async fn forward(
+        &self,
+        request: &ParkedRequest,
+        received_at: Instant,
+    ) -> Result<ParkedAnswer, Failure> {
+        let request = serde_json::to_value(request)
+            .map_err(|error| not_carried_out("the request cannot be stored").cause(error))?;
+        let prepared =
+            timeout_at(received_at + STORE_LIMIT, Box::pin(self.wait_for_free_row())).await;
+        let (session, free) = prepared
+            .map_err(|_| {
+                not_carried_out("another request is in progress, or the database is slow")
+            })?
+            .map_err(|failure| not_carried_out("the database is unavailable").cause(failure))?;
+
+        let time_left = (received_at + RUN_LIMIT).saturating_duration_since(Instant::now());
+        let waiting = ForwardedRequest {
+            id: format!("{:032x}", rand::random::<u128>()),
+            epoch: free.epoch,
+            accept_by: later(free.now, ACCEPT_TIMEOUT.min(time_left.saturating_sub(MIN_RUN_TIME))),
+            answer_by: later(free.now, time_left),
+            stage: RequestStage::Waiting(request),
+        };
+        let exchange = Box::pin(self.store_and_await(&session, &free, &waiting));
+        let outcome = timeout_at(received_at + ANSWER_LIMIT, exchange)
+            .await
+            .map_err(|_| outcome_unknown("the active instance has not answered in time"))?
+            .map_err(|failure| outcome_unknown("the answer cannot be read").cause(failure))?;
+
+        match outcome {
+            RequestOutcome::NotCarriedOut(reason) => Err(not_carried_out(reason)),
+            RequestOutcome::Ran { result, version } => {
+                let row = self.row();
+                let clear = Box::pin(row.replace(&session, &version, None, "true"));
+                // If this fails, the row becomes free when the request expires.
+                drop(timeout(CLEAR_TIMEOUT, clear).await);
+                result
+            }
+        }
+    }
+
+    /// Accepts the request in `reading` for the session of `holder`, runs it, and stores the answer.
+    /// Does nothing if the request was accepted, withdrawn or replaced meanwhile.
+    pub(super) async fn serve(
+        &self,
+        reading: RequestReading,
+        holder: &EpochHolder,
+        relay: &RequestSender,
+    ) -> Result<(), Failure> {
+        let Some(mut forwarded) = reading.request() else { return Ok(()) };
+        let RequestStage::Waiting(request) =
+            std::mem::replace(&mut forwarded.stage, RequestStage::Accepted)
+        else {
+            return Ok(());
+        };
+
+        let session = self.connect().await?;
+        let row = self.row();
+        let may_accept = format!(
+            "clock_timestamp() < {}::timestamptz AND {}",
+            literal(&forwarded.accept_by.to_string()),
+            holder.lock_epoch_sql()
+        );
+        let accepted =
+            row.replace(&session, &reading.version, Some(&forwarded), &may_accept).await?;
+        let Some(accepted) = accepted else { return Ok(()) };
+        sabotage::abort_if_active(Fault::DieAfterAcceptingRequest);
+
+        let seconds_left = forwarded.answer_by.seconds_since(reading.now);
+        let deadline = reading.began + Duration::from_secs_f64(seconds_left).min(RUN_LIMIT);
+        let outcome = match serde_json::from_value(request) {
+            Ok(request) => relay.send_request_until(request, deadline).await,
+            Err(_) => Err(Failure::configuration(
+                "the version of the active instance does not support this request",
+            )),
+        };
+        sabotage::abort_if_active(Fault::DieBeforeStoringAnswer);
+
+        forwarded.stage = match outcome {
+            Ok(answer) => RequestStage::Answered(answer),
+            Err(failure) => {
+                let ParkedError { error, fix } = ParkedError::from_failure(&failure);
+                RequestStage::Failed { class: failure.class().name().to_owned(), error, fix }
+            }
+        };
+        row.replace(&session, &accepted, Some(&forwarded), "true").await.map(drop)
+    }
+
+    pub(super) async fn connect(&self) -> Result<SqlSession, Failure> {
+        Box::pin(connect(&self.settings, &self.application_name)).await
+    }
+
+    pub(super) fn row(&self) -> ExtraRow<ForwardedRequest> {
+        ExtraRow::of(&self.slot)
+    }
+
+    async fn wait_for_free_row(&self) -> Result<(SqlSession, RequestReading), Failure> {
+        let session = self.connect().await?;
+        loop {
+            let reading = self.read(&session).await?;
+            if !reading.request().is_some_and(|other| other.occupies_row(reading.now)) {
+                return Ok((session, reading));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stores `waiting` in place of the `free` row, and waits until its outcome is certain. An
+    /// error means that the outcome is unknown.
+    async fn store_and_await(
+        &self,
+        session: &SqlSession,
+        free: &RequestReading,
+        waiting: &ForwardedRequest,
+    ) -> Result<RequestOutcome, Failure> {
+        let row = self.row();
+        let Some(stored) = row.replace(session, &free.version, Some(waiting), "true").await? else {
+            return Ok(RequestOutcome::NotCarriedOut("another request is in progress"));
+        };
+        sabotage::abort_if_active(Fault::DieAfterStoringRequest);
+
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let reading = self.read(session).await?;
+            let Some(current) = reading.request().filter(|current| current.id == waiting.id) else {
+                return Err(Failure::transient("the request is no longer stored"));
+            };
+            let result = match current.stage {
+                RequestStage::Waiting(_) if reading.now >= waiting.accept_by => {
+                    if row.replace(session, &stored, None, "true").await?.is_none() {
+                        continue;
+                    }
+                    return Ok(RequestOutcome::NotCarriedOut(
+                        "the active instance did not accept it in time",
+                    ));
+                }
+                RequestStage::Waiting(_) | RequestStage::Accepted => continue,
+                RequestStage::Answered(answer) => Ok(answer),
+                RequestStage::Failed { class, error, fix } => {
+                    let class = FailureClass::from_name(&class).unwrap_or(FailureClass::Definite);
+                    let failure = Failure::new(class, error);
+                    Err(match fix {
+                        Some(fix) => failure.fix(fix),
+                        None => failure,
+                    })
+                }
+            };
+            return Ok(RequestOutcome::Ran { result, version: reading.version });
+        }
+    }
+
+    async fn read(&self, session: &SqlSession) -> Result<RequestReading, Failure> {
+        #[derive(Deserialize)]
+        struct Columns {
+            request: Option<String>,
+            epoch: i64,
+            now_micros: i64,
+        }
+        let sql = format!(
+            "SELECT {} AS request, epoch, {NOW_MICROS_SQL} AS now_micros
+             FROM pgoutbox.relay WHERE slot = {}",
+            self.row().content_sql(),
+            literal(&self.slot)
+        );
+        let began = Instant::now();
+        let Columns { request, epoch, now_micros } =
+            session.fetch_one(READING, BRIEF_LOCK_WAIT, &sql).await?;
+        let version = ExtraRowVersion::new(request.as_deref());
+        Ok(RequestReading { version, epoch, now: Timestamp::from_micros(now_micros), began })
+    }
+}
+
+fn later(time: Timestamp, delay: Duration) -> Timestamp {
+    time.plus_micros(i64::try_from(delay.as_micros()).unwrap_or(i64::MAX))
+}
+
+fn not_carried_out(reason: &str) -> Failure {
+    Failure::transient(format!("the request was not carried out: {reason}"))
+        .fix(format!("try again; `{STATUS}` shows the active instance"))
+}
+
+fn outcome_unknown(reason: &str) -> Failure {
+    Failure::transient(format!("the outcome is unknown: {reason}"))
+        .fix(format!("before you repeat the request, list the remaining events: `{PARKED_LIST}`"))
+}

@@ -1,0 +1,293 @@
+//! Exchanges [entries](InstanceEntry) with the other instances of a relay, through the
+//! [extra row](super::extra_row) `<slot>/instances/state`, and notices forwarded requests.
+//!
+//! The monitor lends its connection. An instance writes only if its entry has changed, and only if
+//! another instance could read it, so idle and lone relays write nothing. No statement locks the
+//! relay's own row, and no failure reaches the session.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+use tracing::{debug, warn};
+
+use super::extra_row::{
+    BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion, NOW_MICROS_SQL,
+};
+use super::forwarding::{RequestForwarder, RequestReading};
+use super::parked::EpochHolder;
+use super::process::ThisProcess;
+use crate::config::{Config, PostgresConfig};
+use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::replication::quote::literal;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::control::RequestSender;
+use crate::relay::instances::{InstanceChannel, InstanceEntry, Presence};
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait after a failed exchange.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The longest time for which an exchange may delay its caller.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A standby that keeps crashing leaves an entry each time. A writer that finds this many removes
+/// them all, and the living instances then write theirs again.
+const MAX_OTHER_ENTRIES: usize = 32;
+
+const READING: &str = "reading the instances in `pgoutbox.relay`";
+
+/// The entries by process. They stay JSON, so that a writer keeps the fields of a newer version.
+#[derive(Debug, Default, Deserialize, Serialize)]
+struct StoredEntries(BTreeMap<String, Value>);
+
+impl ExtraRowContent for StoredEntries {
+    const KIND: ExtraRowKind = ExtraRowKind::Instances;
+}
+
+/// Connects an [`InstanceChannel`] to the stored entries. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct InstanceFollower {
+    pub channel: InstanceChannel,
+    /// This is `None` for a relay without stored state.
+    pub forwarder: Option<Arc<RequestForwarder>>,
+    process: ThisProcess,
+    state: Arc<Mutex<ExchangeState>>,
+}
+
+#[derive(Debug)]
+struct ExchangeState {
+    /// Whether the relay is known to have stored state in the current format.
+    is_enabled: bool,
+    /// The claim of this instance's latest session.
+    holder: Option<EpochHolder>,
+    next_exchange_at: Instant,
+}
+
+/// The result of the one query of an exchange.
+#[derive(Deserialize)]
+struct InstancesReading {
+    epoch: i64,
+    /// Whether any process holds the slot or the lease.
+    is_stream_held: bool,
+    entries: Option<String>,
+    request: Option<String>,
+    now_micros: i64,
+}
+
+impl InstancesReading {
+    fn version(&self) -> ExtraRowVersion<StoredEntries> {
+        ExtraRowVersion::new(self.entries.as_deref())
+    }
+
+    /// An unreadable row counts as empty, so the next write repairs it.
+    fn entries(&self) -> BTreeMap<String, Value> {
+        self.version().parse().ok().flatten().unwrap_or_default().0
+    }
+}
+
+impl InstanceFollower {
+    pub fn new(
+        config: &Config<PostgresConfig>,
+        settings: &Settings,
+        channel: InstanceChannel,
+    ) -> Self {
+        let forwarder_for =
+            |slot: &str| Arc::new(RequestForwarder::new(&config.name, slot, settings));
+        let state =
+            ExchangeState { is_enabled: false, holder: None, next_exchange_at: Instant::now() };
+        Self {
+            channel,
+            forwarder: config.source.slot.as_deref().map(forwarder_for),
+            process: ThisProcess::new(),
+            state: Arc::new(Mutex::new(state)),
+        }
+    }
+
+    /// Allows exchanges. Until the relay has stored state, their table or its columns may not exist.
+    pub fn enable(&self) {
+        self.state.lock().is_enabled = true;
+    }
+
+    /// Makes this instance speak, and accept requests, for the session of `holder`.
+    pub fn start_session(&self, holder: EpochHolder) {
+        self.enable();
+        self.state.lock().holder = Some(holder);
+    }
+
+    /// Reads the other instances' entries, without writing anything.
+    pub async fn refresh(&self, session: &SqlSession) {
+        self.attempt(async { self.read(session).await.map(drop) }).await;
+    }
+
+    pub fn next_exchange_at(&self) -> Instant {
+        self.state.lock().next_exchange_at
+    }
+
+    /// If an exchange is due, reads the other entries, updates this instance's own, and passes any
+    /// forwarded request on to `relay`.
+    pub async fn exchange_if_due(&self, session: &SqlSession, relay: &RequestSender) {
+        let began = Instant::now();
+        if began < self.next_exchange_at() {
+            return;
+        }
+        let exchange = async {
+            let Some(reading) = self.read(session).await? else { return Ok(()) };
+            self.serve_request(&reading, began, relay);
+            self.write_own_entry(session, &reading).await.map(drop)
+        };
+        let delay = if self.attempt(exchange).await { EXCHANGE_INTERVAL } else { RETRY_DELAY };
+        self.state.lock().next_exchange_at = Instant::now() + delay;
+    }
+
+    /// Removes this instance's entry, because the process is about to exit.
+    pub async fn leave(&self) {
+        self.channel.set_presence(Presence::Gone);
+        let Some(forwarder) = &self.forwarder else { return };
+        if !self.channel.may_have_stored_entry() {
+            return;
+        }
+        let remove = async {
+            let session = forwarder.connect().await?;
+            while let Some(reading) = self.read(&session).await? {
+                if self.write_own_entry(&session, &reading).await? {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        self.attempt(remove).await;
+    }
+
+    /// Runs `steps` for a limited time, and returns whether they have succeeded.
+    async fn attempt(&self, steps: impl Future<Output = Result<(), Failure>>) -> bool {
+        let outcome = timeout(EXCHANGE_TIMEOUT, Box::pin(steps)).await;
+        let outcome = outcome.unwrap_or_else(|_| Err(Failure::transient("timed out")));
+        if let Err(failure) = &outcome {
+            debug!(%failure, "cannot exchange entries with the other instances");
+            self.channel.mark_roster_outdated();
+        }
+        outcome.is_ok()
+    }
+
+    /// Reads both rows, and updates the roster. Returns `None` if the relay has no stored state.
+    async fn read(&self, session: &SqlSession) -> Result<Option<InstancesReading>, Failure> {
+        let is_enabled = self.state.lock().is_enabled;
+        let Some(forwarder) = self.forwarder.as_ref().filter(|_| is_enabled) else {
+            self.channel.mark_roster_outdated();
+            return Ok(None);
+        };
+        let sql = format!(
+            "SELECT epoch, {} AS entries, {} AS request, {NOW_MICROS_SQL} AS now_micros,
+                    coalesce(held_until > clock_timestamp(), false) OR EXISTS (
+                        SELECT FROM pg_replication_slots
+                        WHERE slot_name::text = relay.slot AND active) AS is_stream_held
+             FROM pgoutbox.relay WHERE slot = {}",
+            ExtraRow::<StoredEntries>::of(&forwarder.slot).content_sql(),
+            forwarder.row().content_sql(),
+            literal(&forwarder.slot)
+        );
+        let mut rows: Vec<InstancesReading> = session.fetch(READING, BRIEF_LOCK_WAIT, &sql).await?;
+        let Some(reading) = rows.pop() else {
+            self.channel.mark_roster_outdated();
+            return Ok(None);
+        };
+
+        let mut others = Vec::new();
+        for (process, json) in reading.entries() {
+            if process != self.process.name
+                && let Ok(entry) = serde_json::from_value::<InstanceEntry>(json)
+                && !self.process.can_prove_exit_of(&process)
+            {
+                others.push(InstanceEntry { process, ..entry });
+            }
+        }
+        self.channel.update_roster(reading.epoch, reading.is_stream_held, others);
+        Ok(Some(reading))
+    }
+
+    /// Writes or removes this instance's entry if necessary. Returns `false` if the row or the epoch
+    /// has changed since `reading`, so that this must be repeated.
+    async fn write_own_entry(
+        &self,
+        session: &SqlSession,
+        reading: &InstancesReading,
+    ) -> Result<bool, Failure> {
+        let Some(forwarder) = &self.forwarder else { return Ok(true) };
+        let others = self.channel.roster().others;
+        let own_entry = self.entry_to_store(reading, !others.is_empty());
+        let mut entries = reading.entries();
+        if entries.get(&self.process.name) == own_entry.as_ref() {
+            return Ok(true);
+        }
+
+        let is_listed = |process: &str| others.iter().any(|other| other.process == process);
+        entries.retain(|process, _| others.len() < MAX_OTHER_ENTRIES && is_listed(process));
+        if let Some(entry) = own_entry {
+            self.channel.note_stored_entry();
+            entries.insert(self.process.name.clone(), entry);
+        }
+        // This also keeps the row from being created again after `drop`.
+        let has_same_epoch = format!(
+            "EXISTS (SELECT FROM pgoutbox.relay WHERE slot = {} AND epoch = {})",
+            literal(&forwarder.slot),
+            reading.epoch
+        );
+        let row = ExtraRow::<StoredEntries>::of(&forwarder.slot);
+        let entries = StoredEntries(entries);
+        let written =
+            row.replace(session, &reading.version(), Some(&entries), &has_same_epoch).await?;
+        Ok(written.is_some())
+    }
+
+    /// Returns this instance's entry, or `None` if nobody would read it.
+    fn entry_to_store(&self, reading: &InstancesReading, has_others: bool) -> Option<Value> {
+        let is_needed = match self.channel.presence() {
+            Presence::Waiting | Presence::LacksBroker => has_others || reading.is_stream_held,
+            Presence::Idle | Presence::Active => has_others,
+            Presence::Gone => false,
+        };
+        if !is_needed {
+            return None;
+        }
+
+        let mut entry = self.channel.own_entry();
+        entry.epoch = reading.epoch;
+        entry.is_active = self.current_holder(reading.epoch).is_some();
+        if !entry.is_active {
+            entry.report = None;
+        }
+        serde_json::to_value(entry).ok()
+    }
+
+    /// Returns the claim of this instance's session, if that is running and has `epoch`.
+    fn current_holder(&self, epoch: i64) -> Option<EpochHolder> {
+        let holder = self.state.lock().holder.clone()?;
+        (holder.epoch == epoch && self.channel.presence() == Presence::Active).then_some(holder)
+    }
+
+    /// Spawns a task for the request in `reading`, if there is one for this instance. The query began
+    /// at `began`. A later exchange may spawn another task, but only one can accept the request.
+    fn serve_request(&self, reading: &InstancesReading, began: Instant, relay: &RequestSender) {
+        let reading = RequestReading {
+            version: ExtraRowVersion::new(reading.request.as_deref()),
+            epoch: reading.epoch,
+            now: Timestamp::from_micros(reading.now_micros),
+            began,
+        };
+        if reading.request().is_some_and(|request| request.awaits(reading.epoch, reading.now))
+            && let Some(holder) = self.current_holder(reading.epoch)
+            && let Some(forwarder) = self.forwarder.clone()
+        {
+            let relay = relay.clone();
+            tokio::spawn(async move {
+                if let Err(failure) = Box::pin(forwarder.serve(reading, &holder, &relay)).await {
+                    warn!(%failure, "cannot answer a request that a standby has forwarded");
+                }
+            });
+        }
+    }
+}
