@@ -2,6 +2,7 @@
 //! handles signals and configuration reloads. The entry point is in [`process`].
 //!
 //! `certificate` provides the HTTP endpoint's TLS certificate, and `monitor` starts the task that samples the lag of the source.
+//! `self_report` describes this instance for the others.
 //! `standby_schemas` polls the schema registry on a standby instance, so that the instance reloads when there is a new schema version.
 
 mod certificate;
@@ -11,5 +12,6 @@ pub mod http;
 pub mod signals;
 pub mod backend;
 mod monitor;
+mod self_report;
 mod standby_schemas;
 pub mod process;

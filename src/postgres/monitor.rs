@@ -142,7 +142,10 @@ impl MonitorTarget {
         connection: &RenewedSession,
         wait: impl Future<Output = T>,
     ) -> T {
-        let Some(session) = connection.current() else { return wait.await };
+        let Some(session) = connection.current() else {
+            self.instances.channel.mark_roster_outdated();
+            return wait.await;
+        };
         let mut wait = pin!(wait);
         loop {
             tokio::select! {
@@ -274,7 +277,8 @@ impl Monitor {
             }
             // The report keeps its last values, whose timestamp shows how old they are.
             self.reports.send_modify(|report| report.lag.failure = Some(failure.to_string()));
-            sleep(RECONNECT_BACKOFF.jittered_delay(failures)).await;
+            let backoff = sleep(RECONNECT_BACKOFF.jittered_delay(failures));
+            target.exchange_during(&connection, backoff).await;
             failures = failures.saturating_add(1);
         }
     }

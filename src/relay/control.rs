@@ -23,7 +23,7 @@ use crate::primitives::timestamp::Timestamp;
 
 /// Limits the time from sending a request to its answer. It is shorter than the time after which the HTTP endpoint closes a
 /// connection, so that the operator still receives the timeout as an error message.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The capacity of the request channel. While it is full, further senders wait.
 const MAX_QUEUED_REQUESTS: usize = 4;

@@ -6,6 +6,7 @@
 //! | `/metrics` | The metrics in Prometheus' text format |
 //! | `/livez` | 200 unless the relay's main loop is stalled, regardless of PostgreSQL and the brokers |
 //! | `/readyz` | 200 in `streaming` and `standby`, otherwise 503, with the state and its reason as text |
+//! | `/readyz?rollout` | The same, but by [`StatusSnapshot::is_ready_for_rollout`] |
 //! | `/status` | The status as JSON |
 //! | `/alerts` | The alert rules with their states, as JSON |
 //! | `/parked` | A POST acts on parked events: see [`operator`] |
@@ -20,6 +21,7 @@
 //!
 //! Every connection carries one request and ends within [`CONNECTION_TIMEOUT`], so no client can occupy one for long.
 
+mod forward;
 mod operator;
 mod checks;
 mod sampler;
@@ -247,7 +249,7 @@ async fn respond(
     let path = request.uri().path();
     // `operator` handles the requests that start an action, such as a POST to `/parked`.
     let mut response = if operator::handles_path(path) {
-        operator::respond(request, addresses, endpoint).await
+        Box::pin(operator::respond(request, addresses, endpoint)).await
     } else if path == reload::PATH {
         let (head, _body) = request.into_parts();
         reload::respond(&head, addresses, endpoint)
@@ -288,10 +290,7 @@ fn respond_from_memory(
         "/livez" => {
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's main loop is stalled\n")
         }
-        "/readyz" => {
-            let is_verbose = request.uri().query() == Some("verbose");
-            readiness(&status.snapshot(), is_verbose)
-        }
+        "/readyz" => readiness(&status.snapshot(), request.uri().query().unwrap_or_default()),
         "/status" => ok_or_internal_error(JSON, status.json().map(|text| text + "\n")),
         "/alerts" => ok_or_internal_error(JSON, status.alerts_json().map(|text| text + "\n")),
         path => {
@@ -311,12 +310,15 @@ fn ok_or_internal_error(
 }
 
 /// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a line of its own.
-/// The current problems follow. A ready relay lists them only if `is_verbose`, because a health probe may expect the body to be
+/// The current problems follow. A ready relay lists them only if `query` has `verbose`, because a health probe may expect the body to be
 /// exactly `streaming`.
-fn readiness(status: &StatusSnapshot, is_verbose: bool) -> Response<Full<Bytes>> {
+fn readiness(status: &StatusSnapshot, query: &str) -> Response<Full<Bytes>> {
+    let has_flag = |name: &str| query.split('&').any(|flag| flag == name);
     let relay = &status.relay;
     let state = &relay.state;
-    let code = if state.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let is_ready =
+        if has_flag("rollout") { status.is_ready_for_rollout() } else { state.is_ready() };
+    let code = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let name = state.name();
     let mut text = match (state, relay.reason()) {
         (State::Halted { fix: Some(fix), .. }, reason) => {
@@ -326,7 +328,7 @@ fn readiness(status: &StatusSnapshot, is_verbose: bool) -> Response<Full<Bytes>>
         (_, reason) => format!("{name}: {reason}\n"),
     };
 
-    if is_verbose || !state.is_ready() {
+    if has_flag("verbose") || !is_ready || !state.is_ready() {
         for problem in &status.problems {
             text += &format!("{}: {}\n", problem.severity.name(), escape(&problem.cause));
         }

@@ -5,13 +5,14 @@
 //! configuration is read, and the startup checks are run. Only then is the current relay drained and the next one started, so an
 //! invalid configuration changes nothing. [`Reloads`] records the outcome.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -21,8 +22,8 @@ use super::certificate::ServerCertificate;
 use super::http::{self, HttpServer};
 use super::monitor::Monitor;
 use super::signals::{ControlReceiver, ControlRequest};
-use super::standby_schemas;
 use super::status::{FailingReceivers, ProblemTracker, Reloads, Status};
+use super::{self_report, standby_schemas};
 use crate::admin::validate;
 use crate::config::{Config, ConfigFile, WatchedFile};
 use crate::net::otlp::SpanExport;
@@ -42,6 +43,8 @@ pub struct Service {
     /// The task that periodically samples the lag of the source.
     monitor: Monitor,
     alerts: Alerts,
+    /// The task that describes this instance for the others.
+    _self_report: JoinSet<Infallible>,
     server: Option<HttpServer>,
     reloads: Reloads,
 }
@@ -89,8 +92,9 @@ impl Service {
         let previous_alerts = None;
         let (status, alerts) =
             start_reporting(relay, &monitor, &reloads, certificate, previous_alerts);
+        let self_report = self_report::spawn(status.clone());
         let server = start_endpoint(listener, config.http_listen, status).await?;
-        Ok(Self { monitor, alerts, server, reloads })
+        Ok(Self { monitor, alerts, _self_report: self_report, server, reloads })
     }
 
     /// Runs `relay`, and its successor after each reload, until a stop is requested or a relay ends by itself. The monitor
@@ -157,6 +161,7 @@ impl Service {
                 Some(&self.alerts),
             );
             self.alerts = alerts;
+            self._self_report = self_report::spawn(status.clone());
             info!("configuration reloaded");
 
             match &self.server {
@@ -222,6 +227,8 @@ fn start_reporting(
         alerts: Arc::default(),
         failing_receivers: FailingReceivers::default(),
         requests: relay.request_sender(),
+        forwarder: relay.backend.request_forwarder(),
+        instances: relay.instances.clone(),
         journal: relay.journal.clone(),
         problems: ProblemTracker::default(),
         reloads: reloads.clone(),

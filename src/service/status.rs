@@ -17,6 +17,7 @@
 //! | `line`, `lines` | Define one line of a report, whose `Tone` selects its color, and turn a status into such lines |
 //! | `problem` | Ranks the relay's current problems, each with its cause, effect and fix |
 //! | `attention` | Lists what needs attention, including the problems, so that each failure is stated once |
+//! | `instances` | Lists the instances, and defines what the active one tells the others |
 //! | `source` | Identifies the relay's source, so that a command can check that it has reached the right relay |
 
 mod alert_status;
@@ -32,6 +33,7 @@ mod line;
 mod lines;
 mod problem;
 mod attention;
+mod instances;
 mod source;
 
 use std::sync::Arc;
@@ -43,10 +45,12 @@ use tokio::sync::watch;
 use super::certificate::ServerCertificate;
 use crate::config::Config;
 use crate::postgres::monitor::SlotReport;
+use crate::postgres::store::forwarding::RequestForwarder;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
+use crate::relay::instances::{InstanceChannel, InstanceEntry, Shortcoming, Verdict};
 use crate::relay::report::journal::Journal;
 use crate::relay::report::liveness::Liveness;
 use crate::relay::report::state::{RelayStatus, State};
@@ -57,6 +61,7 @@ pub use attention::{Attention, Consequence, MAX_LISTED_GAPS, Section, list_atten
 pub use explanation::Explanation;
 pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalUsage};
+pub use instances::{ActiveStatus, InstanceStatus};
 pub use line::StatusLine;
 pub use lines::{ShortView, shard_set_lines, short_status_lines, slot_summary, status_lines};
 pub use problem::{Problem, ProblemKind, ProblemTracker};
@@ -87,6 +92,9 @@ pub struct Status {
     pub failing_receivers: FailingReceivers,
     /// Sends an operator's requests to the relay.
     pub requests: RequestSender,
+    /// Sends them to the active instance instead. It is `None` if the backend cannot do that.
+    pub forwarder: Option<Arc<RequestForwarder>>,
+    pub instances: InstanceChannel,
     /// The relay's recent history, which the web UI shows.
     pub journal: Journal,
     /// Derives the current problems, such as an unreachable sink, from a snapshot, and remembers when each began.
@@ -176,8 +184,18 @@ impl Status {
         let now = Timestamp::now();
         // Only a Cassandra relay has a consumer group.
         let is_cassandra = relay.group.is_some();
+        let own_entry =
+            InstanceEntry { state: relay.state.name().to_owned(), ..self.instances.own_entry() };
+        let roster = self.instances.roster();
         let alerts = self.alerts.borrow();
         let mut snapshot = StatusSnapshot {
+            instance: own_entry.name.clone(),
+            instances: InstanceStatus::list(&own_entry, &roster),
+            active: ActiveStatus::in_roster(&roster),
+            shortcoming: match self.instances.standing().verdict {
+                Verdict::Worse(shortcoming) => Some(shortcoming),
+                _ => None,
+            },
             problems: Vec::new(),
             attention: Vec::new(),
             failing_receivers: self.failing_receivers.list(),
@@ -205,6 +223,9 @@ impl Status {
             problem.link_runbook(&self.config.alerts);
         }
         snapshot.attention = list_attention(&snapshot);
+        if own_entry.is_active {
+            snapshot.active = ActiveStatus::of(&snapshot);
+        }
         snapshot
     }
 }
@@ -243,10 +264,21 @@ pub struct StatusSnapshot {
     pub reload: ReloadStatus,
     /// The current problems, the most severe first.
     pub problems: Vec<Problem>,
-    /// The problems and whatever else needs attention, with each failure stated once.
+    /// The problems and whatever else needs attention, with each failure stated once. Unlike
+    /// `problems`, it includes those of the active instance.
     pub attention: Vec<Attention>,
     /// The alerts that are firing.
     pub alerts: Vec<AlertStatus>,
+    /// The name of the instance that answers.
+    pub instance: String,
+    /// The known instances of this relay, including the one that answers.
+    pub instances: Vec<InstanceStatus>,
+    /// The report of the active instance, whichever that is. It is `None` if none is known.
+    pub active: Option<ActiveStatus>,
+    /// Why this instance is worse than another, if it is. The JSON has this as a problem or as the
+    /// reason of the state.
+    #[serde(skip)]
+    pub shortcoming: Option<Shortcoming>,
     /// The JSON has these as problems.
     #[serde(skip)]
     pub failing_receivers: Vec<FailingReceiver>,
@@ -321,6 +353,8 @@ impl Status {
             alerts: Arc::default(),
             failing_receivers: FailingReceivers::default(),
             requests: request_sender,
+            forwarder: None,
+            instances: InstanceChannel::default(),
             journal: Journal::default(),
             problems: ProblemTracker::default(),
             reloads: Reloads::default(),

@@ -9,7 +9,8 @@ use crate::cli::endpoint::{configured_relay, relay_at_url, request_failure};
 use crate::cli::identity::ExpectedRelay;
 use crate::cli::prompt;
 use crate::config::{Config, Credentials};
-use crate::net::http_client::RelayPeer;
+use crate::net::http_client::{HttpError, RelayPeer};
+use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
@@ -134,7 +135,19 @@ impl RelayClient {
         };
         let json = serde_json::to_vec(request).map_err(invalid_response)?;
         let response = peer.post_json("/parked", json.into()).await;
-        let response = response.map_err(|error| request_failure(url, error))?;
+        let changes_events =
+            matches!(request, ParkedRequest::Retry(_) | ParkedRequest::Skip { .. });
+        let response = response.map_err(|error| {
+            if changes_events && may_have_arrived(&error) {
+                let message =
+                    format!("the relay at `{url}` is not responding, so the outcome is unknown");
+                let fix = format!(
+                    "before you repeat the request, list the remaining events: `{PARKED_LIST}`"
+                );
+                return Failure::transient(message).cause(error).fix(fix);
+            }
+            request_failure(url, error)
+        })?;
         if response.status().is_success() {
             return serde_json::from_slice(response.body()).map_err(invalid_response);
         }
@@ -142,4 +155,15 @@ impl RelayClient {
             serde_json::from_slice(response.body()).map_err(invalid_response)?;
         Err(error.into_failure())
     }
+}
+
+/// Whether a request that has failed with `error` may have reached the relay.
+fn may_have_arrived(error: &HttpError) -> bool {
+    matches!(
+        error,
+        HttpError::ConnectionLost(_)
+            | HttpError::ResponseTimeout
+            | HttpError::BodyTimeout
+            | HttpError::Unreadable(_)
+    )
 }

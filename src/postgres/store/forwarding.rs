@@ -28,7 +28,9 @@ use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest, RequestSender};
+use crate::relay::control::{
+    ParkedAnswer, ParkedError, ParkedRequest, REQUEST_TIMEOUT, RequestSender,
+};
 
 // The next three limits count from the arrival of a request. They end before the HTTP endpoint
 // closes its connection, so that the operator receives every outcome.
@@ -36,9 +38,9 @@ use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest, RequestSen
 /// Until when the standby tries to connect and waits for the row.
 const STORE_LIMIT: Duration = Duration::from_secs(4);
 /// Until when the active instance may begin the request, and waits for its result.
-const RUN_LIMIT: Duration = Duration::from_secs(8);
+const RUN_LIMIT: Duration = REQUEST_TIMEOUT;
 /// Until when the standby waits for the answer.
-const ANSWER_LIMIT: Duration = Duration::from_millis(8500);
+const ANSWER_LIMIT: Duration = RUN_LIMIT.saturating_add(Duration::from_millis(500));
 
 /// How long a stored request may wait to be accepted.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -21,11 +21,11 @@ use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
+use super::forward::send_to_active_instance;
 use super::{EndpointState, JSON, response};
 use crate::config::Secret;
 use crate::primitives::failure::{Failure, FailureClass};
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
-use crate::relay::report::state::State;
 
 const PARKED_PATH: &str = "/parked";
 const CHECK_PATH: &str = "/check";
@@ -89,14 +89,8 @@ pub(super) async fn respond(
         }
 
         let request = with_default_author(read_request(body).await?, addresses.peer);
-        if let State::Standby { holder } = status.relay().state {
-            return Err((StatusCode::SERVICE_UNAVAILABLE, standby_failure(&holder)));
-        }
-        status
-            .requests
-            .send_request(request)
-            .await
-            .map_err(|failure| (status_code_for(&failure), failure))
+        let answer = send_to_active_instance(&status, request).await;
+        answer.map_err(|failure| (status_code_for(&failure), failure))
     };
     match handle_request.await {
         Ok(answer) => json_response(StatusCode::OK, &answer),
@@ -193,12 +187,6 @@ fn with_default_author(mut request: ParkedRequest, peer: IpAddr) -> ParkedReques
         *by = peer.to_canonical().to_string();
     }
     request
-}
-
-/// Returns the failure with which a standby refuses a request. `holder` describes the active instance.
-fn standby_failure(holder: &str) -> Failure {
-    Failure::transient(format!("this relay is in standby: the source is held by {holder}"))
-        .fix("send the request to the active relay: `--url http://HOST:PORT`")
 }
 
 /// Returns 400 for invalid input, 503 if a retry may succeed, and 409 for the classes of failure that a retry cannot resolve.

@@ -26,15 +26,15 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::pause::PausedSink;
 use crate::relay::report::journal::{ActivityEntry, HourPoint, SampledEvent, Traffic};
-use crate::relay::report::state::{ObstacleStatus, SinkStatus};
+use crate::relay::report::state::{ObstacleStatus, RelayStatus, SinkStatus};
 use crate::service::status::{
-    AlertStatus, Attention, GapSummary, Headline, MAX_LISTED_GAPS, Problem, RankedGaps, StatusLine,
-    WalUsage, status_lines,
+    ActiveStatus, AlertStatus, Attention, GapSummary, Headline, InstanceStatus, MAX_LISTED_GAPS,
+    Problem, RankedGaps, StatusLine, WalUsage, status_lines,
 };
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The response body of `/page.json`.
+/// The response body of `/page.json`. Its parked events and pauses are the active instance's.
 #[derive(Serialize)]
 struct PageData {
     /// The relay's name.
@@ -43,6 +43,10 @@ struct PageData {
     /// The consumer group of a Cassandra source. It is `None` for PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
+    /// This and the next two fields are those of `/status`.
+    instance: String,
+    instances: Vec<InstanceStatus>,
+    active: Option<ActiveStatus>,
     now: Timestamp,
     /// The sequence number of the newest journal entry. The web UI sends it back as `?after=`, to get only newer ones.
     last: u64,
@@ -132,6 +136,7 @@ pub(super) fn static_file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/console/causes.js" => (JAVASCRIPT, include_str!("page/console/causes.js")),
         "/console/dialog.js" => (JAVASCRIPT, include_str!("page/console/dialog.js")),
         "/console/flow.js" => (JAVASCRIPT, include_str!("page/console/flow.js")),
+        "/console/instances.js" => (JAVASCRIPT, include_str!("page/console/instances.js")),
         "/console/main.js" => (JAVASCRIPT, include_str!("page/console/main.js")),
         "/console/parked.js" => (JAVASCRIPT, include_str!("page/console/parked.js")),
         "/console/pause.js" => (JAVASCRIPT, include_str!("page/console/pause.js")),
@@ -200,7 +205,8 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
     let last = journal.last_number();
 
     let headline = Headline::of(&snapshot);
-    let parked = &snapshot.relay.parked;
+    let delivery = with_active_instance(&snapshot.relay, snapshot.other_active());
+    let parked = &delivery.parked;
     let to_parked_cause = |obstacle: &ObstacleStatus| ParkedCause {
         text: obstacle.describe(now),
         reason: obstacle.reason.clone(),
@@ -209,7 +215,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
             .attention
             .iter()
             .position(|it| it.failures.contains(&obstacle.failure())),
-        waits_for_sink: snapshot.relay.waits_for_stopped_sink(obstacle),
+        waits_for_sink: delivery.waits_for_stopped_sink(obstacle),
         sink: obstacle.sink.clone(),
         fix: obstacle.remediation(),
         event: obstacle.event.clone(),
@@ -230,7 +236,7 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         headline,
         lines: status_lines(&snapshot, previous_snapshot.as_ref()),
         unsettled_events: snapshot.relay.window_events,
-        undelivered_events: snapshot.relay.undelivered(),
+        undelivered_events: delivery.undelivered(),
         window_at_limit: snapshot.relay.window_at_limit,
         dead_events: parked.settled,
         topology: Topology::of(&status.config),
@@ -254,13 +260,25 @@ fn page_data(query: &str, endpoint: &EndpointState) -> PageData {
         attention: snapshot.attention,
         alerts: snapshot.alerts,
         sinks: snapshot.relay.sinks,
-        paused: snapshot.relay.paused,
+        paused: delivery.paused,
+        instance: snapshot.instance,
+        instances: snapshot.instances,
+        active: snapshot.active,
         group: snapshot.relay.group,
         name: snapshot.name,
         version: snapshot.version,
         now,
         last,
     }
+}
+
+/// Returns this instance's status, with the parked events and pauses of another `active` one.
+fn with_active_instance(own: &RelayStatus, active: Option<&ActiveStatus>) -> RelayStatus {
+    let mut relay = own.clone();
+    let Some(active) = active else { return relay };
+    relay.parked = active.parked.clone();
+    relay.paused = active.paused.clone();
+    relay
 }
 
 /// How many entries the field `gaps` has at most.

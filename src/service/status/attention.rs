@@ -13,9 +13,10 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::gaps::{describe_gap, describe_size};
-use super::{Problem, ProblemKind, RankedGaps, StatusSnapshot, Tone};
+use super::{ActiveStatus, InstanceStatus, Problem, ProblemKind, RankedGaps, StatusSnapshot, Tone};
 use crate::config::Severity;
 use crate::postgres::monitor::SlotReport;
+use crate::primitives::advice::RELOAD;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
     ObstacleStatus, RelayStatus, ReportedFailure, ReportedOrigin, StatedFailures,
@@ -45,6 +46,9 @@ pub struct Attention {
     pub alerts: Vec<String>,
     pub runbook: Option<String>,
     pub consequences: Vec<Consequence>,
+    /// The name of the active instance, if the entry comes from that and not from this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
     /// The failures that belong to this entry.
     #[serde(skip)]
     pub failures: StatedFailures,
@@ -82,6 +86,10 @@ pub fn list_attention(status: &StatusSnapshot) -> Vec<Attention> {
     list.add_gaps(status);
     list.add_monitor_failure(&status.monitor);
     list.add_monitor_warnings(&status.monitor);
+    list.add_other_configurations(&status.instances);
+    if let Some(active) = status.other_active() {
+        list.add_active_instance(active);
+    }
 
     let AttentionList(mut entries) = list;
     entries.sort_by_key(|it| (it.section, Reverse(it.severity), it.kind.is_none(), it.kind));
@@ -104,6 +112,7 @@ impl Attention {
             alerts: Vec::new(),
             runbook: None,
             consequences: Vec::new(),
+            instance: None,
             failures: StatedFailures::of([failure]),
         }
     }
@@ -123,8 +132,33 @@ impl Attention {
             alerts: problem.alerts,
             runbook: problem.runbook,
             consequences: Vec::new(),
+            instance: None,
             failures: problem.failures,
         }
+    }
+
+    /// Converts an entry of the active instance, which is called `name`, into one of this list.
+    fn of_active_instance(self, name: &str) -> Self {
+        // A stored entry has only the origin of its failures.
+        let failure =
+            ReportedFailure::new(&self.cause, /* fix */ None).with_origin(self.origin.clone());
+        Self {
+            cause: format!("on the active instance `{name}`: {}", self.cause),
+            instance: Some(name.to_owned()),
+            failures: StatedFailures::of([failure]),
+            ..self
+        }
+    }
+
+    /// Whether this entry and one of another instance describe the same condition, such as a gap
+    /// that both have found in the database. Each instance has a state of its own.
+    fn is_same_condition_as(&self, other: &Self) -> bool {
+        let is_comparable = match self.kind {
+            None => self.origin != ReportedOrigin::Other,
+            Some(ProblemKind::Alert) => self.alerts == other.alerts,
+            Some(kind) => !kind.describes_state(),
+        };
+        is_comparable && self.kind == other.kind && self.origin == other.origin
     }
 
     /// Returns the tone, which determines the color in which the entry is shown.
@@ -276,6 +310,35 @@ impl AttentionList {
             self.add_or_merge(Attention::warning(Section::Problems, cause, failure))
         {
             earlier.add_consequence(Section::Problems, outdated);
+        }
+    }
+
+    fn add_other_configurations(&mut self, instances: &[InstanceStatus]) {
+        for other in instances.iter().filter(|it| it.has_same_config == Some(false)) {
+            let cause =
+                format!("instance `{}` has another configuration than this one", other.name);
+            let fix = format!(
+                "unless a rollout is in progress, give each instance the same file and run `{RELOAD}` there"
+            );
+            let failure = ReportedFailure::new(&cause, Some(fix));
+            let warning = Attention::warning(Section::Warnings, cause, failure);
+            self.0.push(Attention { kind: Some(ProblemKind::ConfigDiffers), ..warning });
+        }
+    }
+
+    /// Adds the entries of the active instance. If this one has found the same condition, its own
+    /// entry is newer, and stays.
+    fn add_active_instance(&mut self, active: &ActiveStatus) {
+        for entry in &active.attention {
+            let entry = entry.clone().of_active_instance(&active.name);
+            let is_own_match =
+                |it: &&mut Attention| it.instance.is_none() && it.is_same_condition_as(&entry);
+            match self.0.iter_mut().find(is_own_match) {
+                // Only the active instance knows what an outage means for delivery.
+                Some(own) if own.kind == Some(ProblemKind::SinkDown) => *own = entry,
+                Some(own) => own.severity = own.severity.max(entry.severity),
+                None => self.0.push(entry),
+            }
         }
     }
 

@@ -29,20 +29,20 @@ impl Headline {
         let (tone, text, fix) = match (status.attention_in(Section::Problems).next(), &relay.state)
         {
             (Some(worst), _) => (worst.tone(), worst.cause.clone(), worst.fix.clone()),
-            // For a standby, `reason()` names the active instance. `lock_name()` is what that instance holds: "the slot", or "the lease"
-            // for Cassandra.
-            (None, State::Standby { .. }) => (
-                Tone::Good,
-                format!(
-                    "{}; this relay takes over when {} is released",
-                    relay.reason(),
-                    relay.lock_name()
-                ),
-                None,
-            ),
+            (None, State::Standby { .. }) => (Tone::Good, describe_standby(status), None),
             (None, _) => (Tone::Good, describe_activity(status), None),
         };
         Self { state: relay.state.name(), tone, text, fix, since: relay.state_since }
+    }
+}
+
+fn describe_standby(status: &StatusSnapshot) -> String {
+    // The reason of a standby names the holder of the slot or the lease.
+    let (reason, lock) = (status.relay.reason(), status.relay.lock_name());
+    let text = format!("{reason}; this relay takes over when {lock} is released");
+    match status.other_active() {
+        Some(active) => format!("instance `{}` is active; {text}", active.name),
+        None => text,
     }
 }
 

@@ -4,9 +4,10 @@
 //! [What needs attention](Attention) is printed near the top. Later lines do not repeat the
 //! errors and fixes that those entries state.
 //!
-//! The submodules build the lines about parked events and about the slot, and the short view for terminals. An empty label
+//! The submodules build the lines about the instances, the parked events and the slot, and the short view for terminals. An empty label
 //! continues the line above.
 
+mod instances;
 mod parked;
 mod slot;
 mod short;
@@ -67,7 +68,7 @@ fn blank_repeated_labels(lines: &mut [StatusLine]) {
     }
 }
 
-/// Names the relay and its state.
+/// Names the relay, its state and its instances.
 fn opening_lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     let gaps = RankedGaps::outside_backfill(&status.monitor);
     let mut lines = vec![relay_line(status), state_line(status, &gaps)];
@@ -75,6 +76,7 @@ fn opening_lines(status: &StatusSnapshot) -> Vec<StatusLine> {
     if let State::Standby { holder } = &status.relay.state {
         lines.push(StatusLine::new("holder", holder).with_tone(Tone::Good));
     }
+    lines.extend(instances::lines(status));
     lines
 }
 

@@ -71,6 +71,11 @@ pub enum ProblemKind {
     ReloadRefused,
     /// Alerts cannot be sent to one of their receivers.
     AlertReceiver,
+    /// The active instance has a fault in a sink that a standby lacks.
+    WorseInstance,
+    /// Another instance has another configuration. This is only ever a warning in the list of what
+    /// needs attention, because it is normal during a rollout.
+    ConfigDiffers,
     /// A firing alert that no other problem explains.
     Alert,
     /// The relay follows a renamed column, whose former name is still in the configuration.
@@ -127,6 +132,8 @@ impl ProblemKind {
             | Self::ReceiptsDiscarded
             | Self::Retention
             | Self::AlertReceiver
+            | Self::WorseInstance
+            | Self::ConfigDiffers
             | Self::Alert
             | Self::RenamedColumn
             | Self::Unknown => return None,
@@ -173,6 +180,7 @@ impl ProblemTracker {
         // Each firing alert is attached to the problem that causes it, or else becomes a problem of its own.
         let mut problems = diagnosis.group_alerts(&status.alerts);
         problems.extend(causes::retention_problem(status));
+        problems.extend(causes::worse_instance(status));
         problems.extend(status.failing_receivers.iter().map(causes::failing_receiver));
         problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind));
 

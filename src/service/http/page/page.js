@@ -269,8 +269,8 @@ async function parkedFacts({ event, text }) {
   ]).filter(([, value]) => value);
 }
 
-function describeNothingParked({ headline, dead_events: dead }) {
-  if (headline.state === "standby") return "Only the active instance shows parked events";
+function describeNothingParked({ active, dead_events: dead }) {
+  if (active === null) return "The parked events are unknown, because no active instance reports to this one";
   return dead ? `No events wait to be delivered. The table has ${counted(dead, "dead event")}.` : "Nothing is parked";
 }
 

@@ -28,7 +28,7 @@ export function displayProblems({ attention, backfill }) {
   show(find("#effect"), [worst?.effect, worst?.since], () => (worst ? [effect(worst)] : []));
   show(find("#detail"), [worst?.detail, worst?.consequences, worst?.runbook], () => (worst ? details(worst) : []));
   const bar = find("#now progress");
-  bar.hidden = worst?.kind !== "backfill" || !backfill.rows_total;
+  bar.hidden = worst?.kind !== "backfill" || !backfill?.rows_total;
   if (!bar.hidden) bar.value = backfill.rows_done / backfill.rows_total;
   show(find("#problems"), others, () => others.map((it, index) => toned(TONES[it.severity], make("div", { id: `problem-${index + 2}` },
     make("h3", {}, `Problem ${index + 2}: `, ...prose(it.cause)), effect(it), fixOf(it), ...details(it)))));

@@ -36,8 +36,8 @@ const NO_ACTION: &str = "no action is needed";
 /// The SQLSTATE of "permission denied".
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-/// Returns the current problems, unranked, except for those of [`retention_problem`] and
-/// [`failing_receiver`], which explain no alert.
+/// Returns the current problems, unranked, except for those of [`retention_problem`],
+/// [`worse_instance`] and [`failing_receiver`], which explain no alert.
 pub(super) fn find(
     relay: &RelayStatus,
     monitor: &SlotReport,
@@ -286,6 +286,21 @@ fn refused_reload(reload: ReloadStatus) -> Option<Problem> {
     let effect = "the relay keeps its previous configuration, and its next start may fail";
     let fix = format!("`{RELOAD}` and the log show the error; correct it, and reload again");
     Some(Problem { since, fix, ..Problem::new(Kind::ReloadRefused, Warning, cause, effect) })
+}
+
+/// Reports an active instance that is worse than another. A standby gives that as its state.
+pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
+    let shortcoming = status.shortcoming.as_ref().filter(|_| status.is_active())?;
+    let better = &shortcoming.better_instance;
+    let is_listed = status.instances.iter().any(|it| !it.is_this && it.name == *better);
+    let fix = if is_listed {
+        format!("stop this instance, so that `{better}` takes over")
+    } else {
+        "correct this instance's configuration, or its access to that sink".to_owned()
+    };
+    let effect = "this instance delivers what it can, and is not ready for a rollout";
+    let problem = Problem::new(Kind::WorseInstance, Warning, shortcoming.describe(), effect);
+    Some(Problem { subject: Some(shortcoming.fault.sink.clone()), fix, ..problem })
 }
 
 pub(super) fn failing_receiver(receiver: &FailingReceiver) -> Problem {

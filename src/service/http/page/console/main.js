@@ -3,6 +3,7 @@
 import { find } from "../dom.js";
 import { topEntries } from "./causes.js";
 import { displayFlow } from "./flow.js";
+import { displayInstances } from "./instances.js";
 import { displayParkedKeys } from "./parked.js";
 import { counted } from "./render.js";
 import { displayResend } from "./resend.js";
@@ -12,6 +13,7 @@ import { displayResend } from "./resend.js";
 /** @param {Page} page */
 export function displayConsole(page) {
   displayFlow(page);
+  displayInstances(page);
   displayParkedKeys(page);
   displayResend();
   displayBacklogWarning(page);

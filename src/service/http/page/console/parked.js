@@ -31,13 +31,16 @@ let latestLoad = 0;
 let loadedAt = 0;
 /** The descriptions of the parked events at the last load. They also change when events move from memory to the table. */
 let loadedFigures = "";
+/** Whether the page reports parked events. If not, the keys are read only because no active instance is known. */
+let areKeysExpected = false;
 
 /** @param {Page} page */
 export function displayParkedKeys(page) {
   const isHeadlineAboutKeys = ["parked", "halted", "blocked"].includes(page.attention[0]?.kind ?? "");
   find("#stuck").hidden = !isHeadlineAboutKeys || !page.parked.some(isFailing);
 
-  if (page.parked.length) loadIfDue(JSON.stringify(page.parked, ["text"]));
+  areKeysExpected = page.parked.length > 0;
+  if (areKeysExpected || page.active === null) loadIfDue(JSON.stringify(page.parked, ["text"]));
   else clear();
 }
 
@@ -69,7 +72,7 @@ async function load() {
     const events = openKey && (await ask(`parked/events?queue=${encodeURIComponent(openKey.queue)}&${pageQuery(openKey.cursors)}`));
     if (thisLoad === latestLoad) display(keys, events);
   } catch (error) {
-    if (thisLoad === latestLoad) find("#parked-error").replaceChildren(...prose(`Cannot read the keys: ${describeError(error)}`));
+    if (thisLoad === latestLoad && areKeysExpected) find("#parked-error").replaceChildren(...prose(`Cannot read the keys: ${describeError(error)}`));
   }
   if (thisLoad === latestLoad) loadedAt = Date.now();
 }

@@ -11,13 +11,16 @@ export const PAUSED_CODE = "paused";
  */
 export function verdict(page) {
   const { state, tone } = page.headline;
-  if (state === "standby") return "Standing by";
+  const needsAttention = tone === "bad" || tone === "warning";
+  if (state === "standby") return needsAttention ? "Standing by, and the relay needs attention" : "Standing by";
+  const isOtherActive = page.instances.some((instance) => instance.is_active && !instance.is_this);
+  if (isOtherActive) return "Another instance is active";
   if (state !== "streaming") return "Delivery is interrupted";
   if (page.paused.length && page.paused.length === page.sinks.length) return "Delivery is paused";
   if (page.attention.some(({ kind, severity }) => kind === "stalled" && severity !== "info")) return "No events are arriving";
   if (page.sinks.some((sink) => sinkState(sink, page).tone === "bad")) return "Some events are not flowing";
   if (page.parked.some(isFailing)) return "Some events are stuck";
-  if (tone === "bad" || tone === "warning") return "Running, but needs attention";
+  if (needsAttention) return "Running, but needs attention";
   if (page.paused.length) return "Delivery is partly paused";
   if (page.traffic.some((row) => row.rate > 0)) return "Events are flowing";
   return page.undelivered_events ? "Sending events" : "Ready for events";

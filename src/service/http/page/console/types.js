@@ -9,6 +9,8 @@
  * @property {string} [group] Only a Cassandra relay has a group.
  * @property {{state: string, tone: Tone, text: string}} headline
  * @property {Attention[]} attention
+ * @property {Instance[]} instances
+ * @property {{name: string, state: string} | null} active It is null if no active instance is known.
  * @property {number} undelivered_events
  * @property {boolean} window_at_limit
  * @property {Topology} topology
@@ -16,6 +18,17 @@
  * @property {Pause[]} paused
  * @property {Traffic[]} traffic It is empty until the relay has noticed the page, and while it is not reading.
  * @property {ParkedCause[]} parked
+ */
+
+/**
+ * @typedef {object} Instance
+ * @property {string} name
+ * @property {string} version
+ * @property {string} state
+ * @property {boolean} is_this
+ * @property {boolean} is_active
+ * @property {boolean} is_worse
+ * @property {boolean | null} has_same_config
  */
 
 /**

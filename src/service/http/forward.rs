@@ -1,0 +1,45 @@
+//! Sends an operator's request to the active instance, whether that is this one or another.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use crate::primitives::failure::Failure;
+use crate::relay::control::{ParkedAnswer, ParkedRequest, REQUEST_TIMEOUT};
+use crate::relay::instances::Presence;
+use crate::relay::report::state::State;
+use crate::service::status::Status;
+
+/// How long a standby waits for the active instance's entry, which is missing for a moment after
+/// either has started. An earlier release never writes one, and accepts no forwarded requests.
+const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn send_to_active_instance(
+    status: &Status,
+    request: ParkedRequest,
+) -> Result<ParkedAnswer, Failure> {
+    let received_at = Instant::now();
+    let instances = &status.instances;
+    if let Some(forwarder) = status.forwarder.clone() {
+        if instances.presence() == Presence::Waiting {
+            drop(timeout(ACTIVE_ENTRY_TIMEOUT, instances.wait_for_other_active()).await);
+        }
+        if instances.presence() != Presence::Active && instances.roster().active().is_some() {
+            // The task continues if the client disconnects, so that it frees the request's row.
+            let task =
+                tokio::spawn(
+                    async move { Box::pin(forwarder.forward(&request, received_at)).await },
+                );
+            return task
+                .await
+                .map_err(|error| Failure::transient("the outcome is unknown").cause(error))?;
+        }
+    }
+
+    if let State::Standby { holder } = status.relay().state {
+        let message = format!("this relay is in standby: the source is held by {holder}");
+        return Err(Failure::transient(message)
+            .fix("send the request to the active relay: `--url http://HOST:PORT`"));
+    }
+    status.requests.send_request_until(request, received_at + REQUEST_TIMEOUT).await
+}

@@ -1,0 +1,123 @@
+//! Keeps the state and the report in this instance's entry up to date, for the other instances.
+//!
+//! Every change of the entry is a write to the database. So a report is replaced at once only if it
+//! describes another situation, at most once per `monitor.interval` if only its figures have
+//! changed, and never because of an age or the wording of an error.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::status::{ActiveStatus, Status};
+use crate::relay::instances::Presence;
+
+const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Starts a task that describes the relay of `status`, until the returned set is dropped.
+pub(super) fn spawn(status: Status) -> JoinSet<Infallible> {
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let mut published = None;
+        loop {
+            let instances = &status.instances;
+            let has_readers =
+                instances.presence() == Presence::Active && !instances.roster().others.is_empty();
+            let current = if has_readers { status.snapshot().active } else { None };
+            let interval = status.config.monitor.interval;
+            published =
+                current.map(|current| PublishedReport::next(published.take(), current, interval));
+
+            let state = status.relay.borrow().state.name();
+            let report = published.as_ref().and_then(|it| serde_json::to_value(&it.report).ok());
+            instances.describe(state, report);
+            sleep(UPDATE_INTERVAL).await;
+        }
+    });
+    task
+}
+
+struct PublishedReport {
+    report: ActiveStatus,
+    at: Instant,
+}
+
+impl PublishedReport {
+    /// Returns the report to publish. `figures_interval` limits how often figures are updated.
+    fn next(previous: Option<Self>, current: ActiveStatus, figures_interval: Duration) -> Self {
+        let is_accurate = |previous: &Self| {
+            let may_update_figures = previous.at.elapsed() >= figures_interval;
+            situation(&previous.report) == situation(&current)
+                && (!may_update_figures || figures(&previous.report) == figures(&current))
+        };
+        match previous.filter(is_accurate) {
+            Some(previous) => previous,
+            None => Self { report: current, at: Instant::now() },
+        }
+    }
+}
+
+/// Extracts the state, the problems, the obstacles and the pauses, without any figure or message.
+fn situation(report: &ActiveStatus) -> Vec<Value> {
+    let mut parts = vec![json!(report.state)];
+    for entry in report.attention.iter().filter(|entry| entry.kind.is_some()) {
+        parts.push(json!([entry.kind, entry.origin, entry.severity, entry.alerts]));
+    }
+    for obstacle in &report.parked.obstacles {
+        parts.push(json!([
+            obstacle.sink,
+            obstacle.destination,
+            obstacle.code,
+            obstacle.catching_up
+        ]));
+    }
+    for pause in &report.paused {
+        parts.push(json!([pause.sink, pause.since, pause.until, pause.reason, pause.is_drained]));
+    }
+    parts
+}
+
+/// Extracts the figures that a failed retry leaves unchanged.
+fn figures(ActiveStatus { parked, paused, .. }: &ActiveStatus) -> Vec<Value> {
+    let mut parts = vec![json!([parked.events, parked.settled, parked.more_obstacles])];
+    parts.extend(parked.obstacles.iter().map(|it| json!([it.events, it.parked, it.event])));
+    parts.extend(paused.iter().map(|pause| json!(pause.events)));
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::relay::report::state::{ObstacleStatus, ParkedStatus};
+
+    const INTERVAL: Duration = Duration::from_secs(5);
+
+    fn report(code: &str, events: u64, reason: &str) -> ActiveStatus {
+        let obstacle = ObstacleStatus {
+            code: code.to_owned(),
+            events,
+            reason: reason.to_owned(),
+            ..ObstacleStatus::default()
+        };
+        let parked = ParkedStatus { obstacles: vec![obstacle], ..ParkedStatus::default() };
+        ActiveStatus { parked, ..ActiveStatus::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_cause_is_published_at_once_a_count_later_and_a_text_never() {
+        let first = report("denied", 1, "after 3 ms");
+        for (current, elapsed, is_replaced) in [
+            (report("missing", 1, "after 3 ms"), Duration::ZERO, true),
+            (report("denied", 2, "after 3 ms"), Duration::ZERO, false),
+            (report("denied", 2, "after 3 ms"), INTERVAL, true),
+            (report("denied", 1, "after 5 ms"), INTERVAL, false),
+        ] {
+            let published = PublishedReport::next(None, first.clone(), INTERVAL);
+            tokio::time::advance(elapsed).await;
+            let next = PublishedReport::next(Some(published), current.clone(), INTERVAL);
+            assert_eq!(next.report == current, is_replaced, "{current:?}");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Describes the instances of a relay, and what only the active one knows, so that the status of any
+//! instance shows the whole relay.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Attention, Section, StatusSnapshot};
+use crate::relay::instances::{InstanceEntry, Roster};
+use crate::relay::pause::PausedSink;
+use crate::relay::report::state::{ParkedStatus, State};
+
+/// How many entries of its list of what needs attention the active instance passes on.
+const MAX_REPORTED_ENTRIES: usize = 10;
+
+/// One instance, as the instance that answers sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct InstanceStatus {
+    pub name: String,
+    pub version: String,
+    pub state: String,
+    /// Whether it is the instance that answers.
+    pub is_this: bool,
+    pub is_active: bool,
+    /// Whether it has a fault in a sink that another instance lacks.
+    pub is_worse: bool,
+    /// Whether it has the configuration of the instance that answers. It is `None` if another
+    /// version's defaults may be the only difference.
+    pub has_same_config: Option<bool>,
+}
+
+impl InstanceStatus {
+    /// Lists this instance, whose entry is `own`, and the others, sorted by name.
+    pub(super) fn list(own: &InstanceEntry, roster: &Roster) -> Vec<Self> {
+        let mut list = vec![Self { is_this: true, ..Self::of(own, own) }];
+        for other in &roster.others {
+            // The entry of a former active instance is outdated until the next exchange.
+            let is_active = other.is_active && roster.is_current && !own.is_active;
+            list.push(Self { is_active, ..Self::of(other, own) });
+        }
+        list.sort_by(|a, b| a.name.cmp(&b.name));
+        list
+    }
+
+    fn of(entry: &InstanceEntry, own: &InstanceEntry) -> Self {
+        let is_same = entry.config_digest == own.config_digest;
+        let is_known = is_same || entry.version == own.version;
+        Self {
+            name: entry.name.clone(),
+            version: entry.version.clone(),
+            state: entry.state.clone(),
+            is_this: false,
+            is_active: entry.is_active,
+            is_worse: entry.is_worse,
+            has_same_config: is_known.then_some(is_same),
+        }
+    }
+
+    /// Describes the instance, as in `pid 7 on web-1: streaming, active, version 0.7.0`.
+    pub(super) fn describe(&self) -> String {
+        let version = format!("version {}", self.version);
+        let mut facts = vec![self.state.as_str()];
+        for (applies, fact) in [
+            (self.is_active, "active"),
+            (true, version.as_str()),
+            (self.has_same_config == Some(false), "another configuration"),
+            (self.is_worse, "worse"),
+            (self.is_this, "this instance"),
+        ] {
+            if applies {
+                facts.push(fact);
+            }
+        }
+        format!("{}: {}", self.name, facts.join(", "))
+    }
+}
+
+/// The part of its status that the active instance stores as its [`InstanceEntry::report`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ActiveStatus {
+    pub name: String,
+    pub state: String,
+    pub parked: ParkedStatus,
+    pub paused: Vec<PausedSink>,
+    /// Its problems, the worst first, and then the causes of its parked events.
+    pub attention: Vec<Attention>,
+}
+
+impl ActiveStatus {
+    /// Takes the report from the `status` of an active instance. Returns `None` until its session
+    /// has described itself.
+    pub(super) fn of(status: &StatusSnapshot) -> Option<Self> {
+        let relay = &status.relay;
+        if matches!(relay.state, State::Starting { .. } | State::Standby { .. }) {
+            return None;
+        }
+        let entries =
+            status.attention_in(Section::Problems).chain(status.attention_in(Section::Parked));
+        Some(Self {
+            name: status.instance.clone(),
+            state: relay.state.name().to_owned(),
+            parked: relay.parked.clone(),
+            paused: relay.paused.clone(),
+            attention: entries.take(MAX_REPORTED_ENTRIES).cloned().collect(),
+        })
+    }
+
+    /// Returns the report of the active instance in `roster`, if there is a readable one.
+    pub(super) fn in_roster(roster: &Roster) -> Option<Self> {
+        Self::deserialize(roster.active()?.report.as_ref()?).ok()
+    }
+}
+
+impl StatusSnapshot {
+    /// Returns `None` for the status of a release that lists no instances.
+    pub fn this_instance(&self) -> Option<&InstanceStatus> {
+        self.instances.iter().find(|instance| instance.is_this)
+    }
+
+    /// Whether the instance that answers runs a session.
+    pub fn is_active(&self) -> bool {
+        self.this_instance().is_some_and(|instance| instance.is_active)
+    }
+
+    /// Returns the active instance's report, unless that is the instance that answers.
+    pub fn other_active(&self) -> Option<&ActiveStatus> {
+        self.active.as_ref().filter(|_| !self.is_active())
+    }
+
+    /// Whether this instance can replace another without making delivery worse. Unlike
+    /// [`State::is_ready`], that includes an active one that is blocked, as in an outage.
+    pub fn is_ready_for_rollout(&self) -> bool {
+        let is_worse = self.this_instance().is_some_and(|instance| instance.is_worse);
+        let is_blocked = matches!(self.relay.state, State::Blocked { .. });
+        !is_worse && (self.relay.state.is_ready() || (is_blocked && self.is_active()))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+//! Tests what the status of one instance says about the others.
+
+use super::*;
+use crate::relay::report::state::{ObstacleStatus, RelayStatus};
+use crate::service::status::{Headline, ProblemKind, Tone, short_status_lines};
+
+fn instance(name: &str, is_this: bool, is_active: bool) -> InstanceStatus {
+    let name = name.to_owned();
+    InstanceStatus {
+        name,
+        is_this,
+        is_active,
+        has_same_config: Some(true),
+        ..InstanceStatus::default()
+    }
+}
+
+fn status(name: &str, state: State, is_active: bool) -> StatusSnapshot {
+    StatusSnapshot {
+        instance: name.to_owned(),
+        instances: vec![instance(name, /* is_this */ true, is_active)],
+        relay: RelayStatus { state, ..RelayStatus::default() },
+        ..StatusSnapshot::default()
+    }
+}
+
+fn standby() -> StatusSnapshot {
+    status("b", State::Standby { holder: "pid 7".to_owned() }, /* is_active */ false)
+}
+
+fn text_of(status: &StatusSnapshot) -> String {
+    Vec::from_iter(short_status_lines(status, None).into_iter().map(|line| line.text)).join("\n")
+}
+
+#[test]
+fn a_standby_shows_the_problems_of_the_active_instance_but_does_not_count_them() {
+    let mut active = status("a", State::Streaming, /* is_active */ true);
+    let reason = "no route matches".to_owned();
+    let obstacle = ObstacleStatus { reason, events: 3, parked: 3, ..ObstacleStatus::default() };
+    active.relay.parked = ParkedStatus {
+        events: 3,
+        settled: 1,
+        obstacles: vec![obstacle],
+        ..ParkedStatus::default()
+    };
+    let stored = serde_json::to_value(ActiveStatus::of(&active.diagnosed())).unwrap();
+
+    let standby =
+        StatusSnapshot { active: serde_json::from_value(stored).unwrap(), ..standby() }.diagnosed();
+    assert!(standby.problems.is_empty());
+    let kinds = Vec::from_iter(standby.attention.iter().map(|entry| entry.kind));
+    assert_eq!(kinds, [Some(ProblemKind::Parked), Some(ProblemKind::DeadEvents)]);
+    let headline = Headline::of(&standby);
+    assert_eq!(headline.tone, Tone::Warning);
+    assert!(headline.text.starts_with("on the active instance `a`: no route"), "{headline:?}");
+    assert!(text_of(&standby).contains("a: streaming; 3 parked events, 1 dead event"));
+}
+
+#[test]
+fn a_standby_without_a_report_says_that_the_parked_events_are_unknown() {
+    assert!(text_of(&standby().diagnosed()).contains("the parked events are unknown"));
+}
+
+#[test]
+fn another_configuration_is_a_warning_but_no_problem() {
+    let mut status = standby();
+    let other = instance("a", /* is_this */ false, /* is_active */ true);
+    status.instances.push(InstanceStatus { has_same_config: Some(false), ..other });
+    let status = status.diagnosed();
+    assert_eq!(status.attention_in(Section::Warnings).count(), 1);
+    assert_eq!(Headline::of(&status).tone, Tone::Good);
+}
+
+#[test]
+fn a_rollout_accepts_a_blocked_active_instance_but_no_worse_one() {
+    let blocked = || State::Blocked { reason: "outage".to_owned() };
+    assert!(status("a", blocked(), /* is_active */ true).is_ready_for_rollout());
+    assert!(!status("a", blocked(), /* is_active */ false).is_ready_for_rollout());
+
+    let mut worse = status("a", State::Streaming, /* is_active */ true);
+    worse.instances[0].is_worse = true;
+    assert!(!worse.is_ready_for_rollout());
+}

@@ -1,0 +1,47 @@
+//! Builds the lines of `pgoutbox status` about the relay's other instances.
+
+use crate::primitives::advice::PARKED_LIST;
+use crate::primitives::unit::counted;
+use crate::relay::report::state::{ParkedStatus, State};
+use crate::service::status::{StatusLine, StatusSnapshot};
+
+/// Returns no lines for a lone relay, or for the status of a release that lists no instances.
+pub(super) fn lines(status: &StatusSnapshot) -> Vec<StatusLine> {
+    let Some(this) = status.this_instance() else { return Vec::new() };
+    let has_others = status.instances.len() > 1;
+    let is_standby = matches!(status.relay.state, State::Standby { .. });
+
+    let mut lines = Vec::new();
+    if !this.is_active && (has_others || is_standby) {
+        lines.push(active_line(status));
+    }
+    if has_others {
+        lines.extend(status.instances.iter().map(|it| StatusLine::new("instances", it.describe())));
+    }
+    lines
+}
+
+fn active_line(status: &StatusSnapshot) -> StatusLine {
+    let text = match &status.active {
+        Some(active) => {
+            format!("{}: {}; {}", active.name, active.state, count_parked(&active.parked))
+        }
+        None => {
+            format!("unknown, so the parked events are unknown too; `{PARKED_LIST}` shows them")
+        }
+    };
+    StatusLine::new("active", text)
+}
+
+fn count_parked(parked: &ParkedStatus) -> String {
+    let held = parked.obstacles.iter().map(|it| it.events.saturating_sub(it.parked)).sum();
+    let mut counts = Vec::new();
+    for (count, noun) in
+        [(parked.events, "parked event"), (held, "held event"), (parked.settled, "dead event")]
+    {
+        if count > 0 {
+            counts.push(counted(count, noun));
+        }
+    }
+    if counts.is_empty() { "nothing is parked".to_owned() } else { counts.join(", ") }
+}
