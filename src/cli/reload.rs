@@ -3,6 +3,8 @@
 //! The command polls `/status`, which needs no token and so keeps answering when a reload changes `http.token`. Once the
 //! attempt has an outcome, `GET /reload` adds the error, and says whether the relay has read the same text as this command.
 
+mod delivery;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
+use self::delivery::Delivery;
 use super::endpoint::{fetch_status, relay_at_url, request_failure};
 use super::screen::{print, print_note};
 use super::{ConfigArgs, duration, local_connect_address, output_failure, runtime};
@@ -25,7 +28,9 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::relay::control::ParkedError;
 use crate::relay::report::state::State;
-use crate::service::status::{ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus};
+use crate::service::status::{
+    ReloadAccepted, ReloadOutcome, ReloadReport, ReloadStatus, StatusSnapshot,
+};
 
 /// How often to ask the relay for the outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -70,8 +75,8 @@ enum AwaitedAttempt {
 enum Progress {
     /// There is no outcome yet. The failure says why, and is reported on a timeout.
     Waiting(Failure),
-    /// The relay runs with the new configuration, and is in this state.
-    Started(State),
+    /// The relay runs with the new configuration, and has this status.
+    Started(Box<StatusSnapshot>),
     Failed(Failure),
 }
 
@@ -88,15 +93,26 @@ pub(super) fn run(arguments: ReloadArgs) -> Result<ExitCode, Failure> {
             tls: access.tls.as_ref().map(HttpTls::client_settings).unwrap_or_default(),
             ..relay_at_url(&url, /* config */ None)?
         };
-        let attempt = runtime.block_on(request_reload(&peer, &arguments, &access))?;
-        let state =
+        // With `--pid`, the endpoint may be unreachable until the reload.
+        let before = runtime.block_on(fetch_status(&peer));
+        let was_active = before.as_ref().is_ok_and(|(_, status)| status.is_active());
+        let document = before.map(|(document, _)| document);
+        let attempt = runtime.block_on(request_reload(&peer, document, &arguments, &access))?;
+        let status =
             runtime.block_on(wait_for_outcome(&peer, attempt, &file_digest, arguments.timeout))?;
 
+        let state = &status.relay.state;
         let state_name = state.name();
         print(&format!("reloaded  the relay at {url}; its state is `{state_name}`\n"))
             .map_err(output_failure)?;
-        if let State::Halted { reason, .. } | State::Blocked { reason } = &state {
+        if let State::Halted { reason, .. } | State::Blocked { reason } = state {
             print_note(reason);
+        }
+
+        let delivery = runtime.block_on(Box::pin(Delivery::observe(&peer, *status)));
+        print(&delivery.describe()).map_err(output_failure)?;
+        if was_active {
+            delivery.require_new_configuration(&url)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -123,8 +139,10 @@ fn select_urls(arguments: &ReloadArgs, access: &RelayAccess) -> Result<Vec<Strin
     Ok(addresses.map(|address| format!("{scheme}://{address}")).collect())
 }
 
+/// `status` is the result of requesting `/status` just before.
 async fn request_reload(
     peer: &RelayPeer,
+    status: Result<Value, Failure>,
     arguments: &ReloadArgs,
     access: &RelayAccess,
 ) -> Result<AwaitedAttempt, Failure> {
@@ -139,7 +157,7 @@ async fn request_reload(
     }
 
     let url = &peer.url;
-    let (document, _) = fetch_status(peer).await.map_err(|failure| {
+    let document = status.map_err(|failure| {
         failure.fix(
             "check that the relay is running at this address; if you have changed `http.listen` or \
              `http.tls`, add `--pid` with the relay's process ID",
@@ -195,18 +213,18 @@ fn require_reload_status(url: &str, status: &Value) -> Result<(), Failure> {
         .fix("send SIGHUP to the relay, and read the outcome in its log"))
 }
 
-/// Polls for up to `limit`, and returns the state in which the relay has started with the new configuration.
+/// Polls for up to `limit`, and returns the status with which the relay has started with the new configuration.
 async fn wait_for_outcome(
     peer: &RelayPeer,
     attempt: AwaitedAttempt,
     file_digest: &str,
     limit: Duration,
-) -> Result<State, Failure> {
+) -> Result<Box<StatusSnapshot>, Failure> {
     let mut obstacle = Failure::transient(format!("the relay at `{}` is not responding", peer.url));
     let poll_until_done = Box::pin(async {
         loop {
             match poll_progress(peer, attempt, file_digest).await {
-                Progress::Started(state) => return Ok(state),
+                Progress::Started(status) => return Ok(status),
                 Progress::Failed(failure) => return Err(failure),
                 Progress::Waiting(reason) => obstacle = reason,
             }
@@ -270,11 +288,11 @@ async fn poll_progress(peer: &RelayPeer, attempt: AwaitedAttempt, file_digest: &
         return Progress::Failed(refusal_failure(url, report));
     }
 
-    match status.relay.state {
+    match &status.relay.state {
         State::Starting { reason } | State::Stopping { reason } => {
             waiting(&format!("has applied the configuration, but is not delivering: {reason}"))
         }
-        state => Progress::Started(state),
+        _ => Progress::Started(Box::new(status)),
     }
 }
 

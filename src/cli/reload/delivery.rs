@@ -1,0 +1,139 @@
+//! Finds out which instance delivers after a reload, and with which configuration.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::POLL_INTERVAL;
+use crate::cli::endpoint::fetch_status;
+use crate::net::http_client::RelayPeer;
+use crate::primitives::failure::Failure;
+use crate::relay::report::state::State;
+use crate::service::status::{InstanceStatus, StatusSnapshot};
+
+/// How long to wait for the entry of another active instance.
+const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The instances, as a reloaded one sees them.
+pub(super) struct Delivery(StatusSnapshot);
+
+impl Delivery {
+    /// Starts from the first `status` after the reload, and polls for a while if that shows an
+    /// active instance that it cannot name yet.
+    pub(super) async fn observe(peer: &RelayPeer, status: StatusSnapshot) -> Self {
+        let deadline = Instant::now() + ACTIVE_ENTRY_TIMEOUT;
+        let mut delivery = Self(status);
+        while delivery.may_learn_active_instance() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            if let Ok((_, status)) = fetch_status(peer).await {
+                delivery = Self(status);
+            }
+        }
+        delivery
+    }
+
+    /// Returns the lines to print, which are none for a release that lists no instances.
+    pub(super) fn describe(&self) -> String {
+        let Self(status) = self;
+        if status.this_instance().is_none() {
+            return String::new();
+        }
+
+        let mut text = String::new();
+        match self.active() {
+            Some(active) if active.is_this => {
+                text += &format!(
+                    "active    `{}` (this instance) delivers with the new configuration\n",
+                    active.name
+                );
+            }
+            _ => {
+                if let Some((name, configuration)) = self.describe_other_active() {
+                    text += &format!("active    {name} delivers with {configuration}\n");
+                }
+            }
+        }
+        for other in status.instances.iter().filter(|it| it.has_same_config == Some(false)) {
+            text +=
+                &format!("differs   `{}` has another configuration; reload it too\n", other.name);
+        }
+        if self.can_list_others() && status.instances.len() == 1 {
+            text += "others    none are listed; instances of earlier releases cannot be listed\n";
+        }
+        text
+    }
+
+    /// For an instance at `url` that was active before the reload, fails if events may now follow
+    /// another configuration than the new one.
+    pub(super) fn require_new_configuration(&self, url: &str) -> Result<(), Failure> {
+        if self.active().is_some_and(|active| active.has_same_config == Some(true)) {
+            return Ok(());
+        }
+        let Some((name, configuration)) = self.describe_other_active() else { return Ok(()) };
+        Err(Failure::fixable(format!(
+            "the relay at `{url}` has reloaded, but lost the stream to {name}, which has {configuration}"
+        ))
+        .fix("give that instance the same file, and reload it too"))
+    }
+
+    fn active(&self) -> Option<&InstanceStatus> {
+        self.0.instances.iter().find(|instance| instance.is_active)
+    }
+
+    /// Returns the name and the configuration of the other instance that delivers, if any does.
+    fn describe_other_active(&self) -> Option<(String, &'static str)> {
+        const UNKNOWN: &str = "an unknown configuration";
+        let Some(active) = self.active() else {
+            return self
+                .is_standby()
+                .then(|| ("an instance that is not listed".to_owned(), UNKNOWN));
+        };
+        let configuration = match active.has_same_config {
+            Some(true) => "the same configuration",
+            Some(false) => "another configuration",
+            None => UNKNOWN,
+        };
+        (!active.is_this).then(|| (format!("`{}`", active.name), configuration))
+    }
+
+    fn may_learn_active_instance(&self) -> bool {
+        let has_others = self.is_standby() || self.0.instances.len() > 1;
+        self.can_list_others() && has_others && self.active().is_none()
+    }
+
+    fn is_standby(&self) -> bool {
+        matches!(self.0.relay.state, State::Standby { .. })
+    }
+
+    /// A Cassandra relay, which has a consumer group, lists only itself.
+    fn can_list_others(&self) -> bool {
+        self.0.this_instance().is_some() && self.0.relay.group.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the view of a standby, beside the `active` instance if that is listed.
+    fn standby_beside(active: Option<InstanceStatus>) -> Delivery {
+        let mut status = StatusSnapshot::default();
+        status.relay.state = State::Standby { holder: "pid 7".to_owned() };
+        status.instances.push(InstanceStatus { is_this: true, ..InstanceStatus::default() });
+        status.instances.extend(active);
+        Delivery(status)
+    }
+
+    #[test]
+    fn the_stream_may_be_lost_only_to_the_same_configuration() {
+        for (has_same_config, is_accepted) in
+            [(Some(true), true), (Some(false), false), (None, false)]
+        {
+            let active =
+                InstanceStatus { is_active: true, has_same_config, ..InstanceStatus::default() };
+            let outcome = standby_beside(Some(active)).require_new_configuration("URL");
+            assert_eq!(outcome.is_ok(), is_accepted, "{has_same_config:?}");
+        }
+        assert!(standby_beside(None).require_new_configuration("URL").is_err());
+    }
+}
