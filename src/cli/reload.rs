@@ -38,9 +38,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const EXAMPLES: &str = "\
 The relay tests the new configuration while it keeps delivering, and keeps the current one if the test fails.
 Shards on this host are reloaded in turn, until one fails. Reload each standby or replica with its own `--url`.
+An active instance keeps the stream. The command names it, and the instances that have another configuration.
 
 Exit codes: 0 once the new configuration has started; 2 if it is invalid; 1 if it is refused for another reason,
-if the relay's file differs from this one, or on a timeout.
+if the relay's file differs from this one, if the relay has lost the stream to another configuration, or on a timeout.
 
 Examples:
   pgoutbox reload -c orders.yaml
@@ -213,7 +214,8 @@ fn require_reload_status(url: &str, status: &Value) -> Result<(), Failure> {
         .fix("send SIGHUP to the relay, and read the outcome in its log"))
 }
 
-/// Polls for up to `limit`, and returns the status with which the relay has started with the new configuration.
+/// Polls for up to `limit`, and returns the status with which the relay has started with the new
+/// configuration.
 async fn wait_for_outcome(
     peer: &RelayPeer,
     attempt: AwaitedAttempt,

@@ -40,6 +40,7 @@ const STAY_HALTED_VARIABLE: &str = "PGOUTBOX_STAY_HALTED";
 const EXAMPLES: &str = "\
 SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in-flight events.
 SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
+With PGOUTBOX_STAY_HALTED=true, a relay that starts with a lost slot stays up as `halted` until `recover` has run.
 
 With `--url`, no configuration file is needed: events are printed as they are committed, or sent to the
 destination given by an option such as `--kafka` or `--webhook`. Without `--slot` and `--poll`, this updates

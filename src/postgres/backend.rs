@@ -282,7 +282,8 @@ impl Postgres {
     }
 
     /// Waits until no other process holds the lease or the slot, and returns the preflight report that shows this. It also
-    /// waits for the handover to a new shard, yields to a better instance, and recovers an invalidated slot if the configuration asks for that.
+    /// waits for the handover to a new shard, yields to a better instance, and recovers an
+    /// invalidated slot if the configuration asks for that.
     async fn wait_until_free(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,

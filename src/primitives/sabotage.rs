@@ -133,7 +133,8 @@ pub enum Fault {
     DieAfterStoringRequest,
     /// Aborts the active instance just after it has accepted a forwarded request.
     DieAfterAcceptingRequest,
-    /// Aborts the active instance after it has run a forwarded request, before it stores the answer.
+    /// Aborts the active instance after it has run a forwarded request, before it stores the
+    /// answer.
     DieBeforeStoringAnswer,
     /// Ends the resend of a key without repeating the live events that arrived meanwhile, so the key ends on a stale event.
     EndStale,

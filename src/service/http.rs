@@ -310,8 +310,8 @@ fn ok_or_internal_error(
 }
 
 /// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a line of its own.
-/// The current problems follow. A ready relay lists them only if `query` has `verbose`, because a health probe may expect the body to be
-/// exactly `streaming`.
+/// The current problems follow. A ready relay lists them only if `query` has `verbose`, because a
+/// health probe may expect the body to be exactly `streaming`.
 fn readiness(status: &StatusSnapshot, query: &str) -> Response<Full<Bytes>> {
     let has_flag = |name: &str| query.split('&').any(|flag| flag == name);
     let relay = &status.relay;

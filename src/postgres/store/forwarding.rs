@@ -191,8 +191,8 @@ impl RequestForwarder {
         }
     }
 
-    /// Accepts the request in `reading` for the session of `holder`, runs it, and stores the answer.
-    /// Does nothing if the request was accepted, withdrawn or replaced meanwhile.
+    /// Accepts the request in `reading` for the session of `holder`, runs it, and stores the
+    /// answer. Does nothing if the request was accepted, withdrawn or replaced meanwhile.
     pub(super) async fn serve(
         &self,
         reading: RequestReading,

@@ -107,7 +107,8 @@ impl InstanceFollower {
         }
     }
 
-    /// Allows exchanges. Until the relay has stored state, their table or its columns may not exist.
+    /// Allows exchanges. Until the relay has stored state, their table or its columns may not
+    /// exist.
     pub fn enable(&self) {
         self.state.lock().is_enabled = true;
     }
@@ -209,8 +210,8 @@ impl InstanceFollower {
         Ok(Some(reading))
     }
 
-    /// Writes or removes this instance's entry if necessary. Returns `false` if the row or the epoch
-    /// has changed since `reading`, so that this must be repeated.
+    /// Writes or removes this instance's entry if necessary. Returns `false` if the row or the
+    /// epoch has changed since `reading`, so that this must be repeated.
     async fn write_own_entry(
         &self,
         session: &SqlSession,
@@ -269,8 +270,9 @@ impl InstanceFollower {
         (holder.epoch == epoch && self.channel.presence() == Presence::Active).then_some(holder)
     }
 
-    /// Spawns a task for the request in `reading`, if there is one for this instance. The query began
-    /// at `began`. A later exchange may spawn another task, but only one can accept the request.
+    /// Spawns a task for the request in `reading`, if there is one for this instance. The query
+    /// began at `began`. A later exchange may spawn another task, but only one can accept the
+    /// request.
     fn serve_request(&self, reading: &InstancesReading, began: Instant, relay: &RequestSender) {
         let reading = RequestReading {
             version: ExtraRowVersion::new(reading.request.as_deref()),

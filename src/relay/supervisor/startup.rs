@@ -44,8 +44,8 @@ impl<B: Backend> Relay<B> {
             }
         }
         self.reload_faults = Some(faults.iter().map(sink_test::describe_fault).collect());
-        let mut failures = faults.into_iter().map(|fault| fault.failure);
-        self.sink_failure = failures.find(|failure| failure.class() == FailureClass::Transient);
+        let outage = faults.iter().find(|fault| fault.failure.class() == FailureClass::Transient);
+        self.sink_failure = outage.map(|fault| fault.failure.clone());
         self.load_schemas().await
     }
 

@@ -1,5 +1,5 @@
-//! Describes the instances of a relay, and what only the active one knows, so that the status of any
-//! instance shows the whole relay.
+//! Describes the instances of a relay, and what only the active one knows, so that the status of
+//! any instance shows the whole relay.
 
 use serde::{Deserialize, Serialize};
 

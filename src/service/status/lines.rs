@@ -4,8 +4,8 @@
 //! [What needs attention](Attention) is printed near the top. Later lines do not repeat the
 //! errors and fixes that those entries state.
 //!
-//! The submodules build the lines about the instances, the parked events and the slot, and the short view for terminals. An empty label
-//! continues the line above.
+//! The submodules build the lines about the instances, the parked events and the slot, and the
+//! short view for terminals. An empty label continues the line above.
 
 mod instances;
 mod parked;

@@ -334,7 +334,8 @@ impl Poller {
         self.feed.wait_renewing_lease(session, paused).await
     }
 
-    /// Stores the settled progress, and releases or keeps the lease. After a failure, it first waits briefly for the events in flight.
+    /// Stores the settled progress, and releases or keeps the lease. After a failure, it first
+    /// waits briefly for the events in flight.
     async fn close(
         &mut self,
         session: Option<SqlSession>,

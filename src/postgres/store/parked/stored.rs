@@ -15,7 +15,7 @@ use serde_json::json;
 pub(super) use self::decode::{ColumnReader, StoredRowError};
 use super::text::{TextEncoding, unescape};
 use crate::outbox::{Column, Place, Role, Shape, Value};
-use crate::primitives::failure::{CLASS_NAMES, Failure, FailureClass};
+use crate::primitives::failure::{Failure, FailureClass};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{ParkedEvent, ParkedState, Refusal};
@@ -268,7 +268,7 @@ impl StoredRefusal {
             reason: Some(encoding.replace_unsupported(reason)),
             fix: failure.known_fix().map(|fix| encoding.replace_unsupported(fix)),
             class: Some(
-                class_name(failure.class()).to_owned() + &dead_letter_suffix.unwrap_or_default(),
+                failure.class().name().to_owned() + &dead_letter_suffix.unwrap_or_default(),
             ),
             attempts: *attempts,
             first_tried_at: Some(*first_at),
@@ -303,14 +303,7 @@ impl StoredRefusal {
     }
 }
 
-fn class_name(class: FailureClass) -> &'static str {
-    CLASS_NAMES.iter().find(|(it, _)| *it == class).map_or("fixable", |(_, name)| name)
-}
-
 /// Parses a stored class. An unknown name counts as fixable, which brings the failure to an operator's attention.
 fn parse_class(name: &str) -> FailureClass {
-    CLASS_NAMES
-        .iter()
-        .find(|(_, it)| *it == name)
-        .map_or(FailureClass::Fixable, |(class, _)| *class)
+    FailureClass::from_name(name).unwrap_or(FailureClass::Fixable)
 }
