@@ -220,7 +220,7 @@ async fn an_outage_inhibits_its_secondary_alerts_and_a_reload_resolves_none() {
 
     // The outage continues after a reload, so no alert may be resolved, not even briefly.
     relay.reload(&settings);
-    relay.wait_for_log(&["cannot stream; retrying"]).await;
+    relay.wait_for_log(&["configuration reloaded"]).await;
     relay.wait_state("blocked").await;
     assert!(!relay.log().contains("alert resolved"), "{}", relay.log());
     fixture.sink.start().await;
