@@ -4,10 +4,12 @@
 //! has a port on which nothing listens, while its sink `shipping` works.
 
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 use super::{Fixture, Instance, Mode, assert_contains, entry_of, has_kind, http_sink};
 use crate::support::{
-    Database, PrivatePostgres, Proxy, Server, Settings, free_port, small_unless_soak, wait_until,
+    Database, PrivatePostgres, Proxy, Relay, Server, Settings, free_port, small_unless_soak,
+    wait_until,
 };
 
 in_both_modes!(
@@ -16,6 +18,7 @@ in_both_modes!(
     instances_that_share_an_outage_are_ready_and_do_not_swap,
     a_rollout_finishes_while_the_only_receiver_is_down,
 );
+on_postgres!(a_paused_sink_does_not_block_a_further_instance);
 
 const ROLLOUT_PROBE: &str = "/readyz?rollout";
 
@@ -122,6 +125,20 @@ async fn a_rollout_finishes_while_the_only_receiver_is_down(server: Server, mode
 
     shipping.listen().await;
     assert_eq!(fixture.wait_for_path_of(1).await, "/new");
+}
+
+/// The third instance finds the others' entries when it connects, and so tests its sinks early.
+async fn a_paused_sink_does_not_block_a_further_instance(server: Server) {
+    let fixture = Fixture::new(server, Mode::Wal).await;
+    let settings = with_billing(&fixture, "/", free_port());
+    block_in_place(|| Relay::run_command_line(&settings, "pgoutbox pause --sink billing"));
+    let mut active = Instance::start_active(&settings).await;
+    let _standby = active.start_standby(&settings).await;
+
+    let mut third = Instance::start(&settings).await;
+    let has_verdict = |it: &Value| it["state"] != "starting";
+    let status = third.relay.wait_status("its sink test", has_verdict).await;
+    assert_eq!(status["state"], "standby", "{status}");
 }
 
 /// Returns settings that also send invoices, to a sink `billing` at `port`. Both routes use `path`.
