@@ -31,6 +31,7 @@ config:
   alerts: {defaults: off}
   http:
     token: ${env:HTTP_TOKEN}
+stayHalted: false
 existingSecret: shop
 image:
   repository: registry.example.com/pgoutbox

@@ -196,7 +196,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
           periodSeconds: 1
         resources:

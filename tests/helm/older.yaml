@@ -81,6 +81,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: PGOUTBOX_STAY_HALTED
+          value: "true"
         image: pgoutbox:a9d4912
         livenessProbe:
           httpGet:
@@ -94,7 +96,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
           periodSeconds: 1
         resources:

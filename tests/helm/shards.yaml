@@ -148,6 +148,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: PGOUTBOX_STAY_HALTED
+          value: "true"
         - name: PGOUTBOX_SHARDS
           value: "3"
         - name: PGOUTBOX_SHARD
@@ -168,7 +170,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
           periodSeconds: 1
         resources:
@@ -266,6 +268,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: PGOUTBOX_STAY_HALTED
+          value: "true"
         - name: PGOUTBOX_SHARDS
           value: "3"
         - name: PGOUTBOX_SHARD
@@ -286,7 +290,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
           periodSeconds: 1
         resources:
@@ -384,6 +388,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: PGOUTBOX_STAY_HALTED
+          value: "true"
         - name: PGOUTBOX_SHARDS
           value: "3"
         - name: PGOUTBOX_SHARD
@@ -404,7 +410,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
           periodSeconds: 1
         resources:

@@ -75,6 +75,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: PGOUTBOX_STAY_HALTED
+          value: "true"
         envFrom:
         - secretRef:
             name: pgoutbox
@@ -91,7 +93,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
           periodSeconds: 1
         resources:

@@ -96,6 +96,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: status.podIP
+        - name: PGOUTBOX_STAY_HALTED
+          value: "true"
         image: pgoutbox:0.7.0
         livenessProbe:
           httpGet:
@@ -110,7 +112,7 @@ spec:
           name: http
         readinessProbe:
           httpGet:
-            path: /readyz
+            path: /readyz?rollout
             port: http
             scheme: HTTPS
           periodSeconds: 1

@@ -33,6 +33,10 @@ shards: 1
 # Per shard. One replica is active; the rest are standbys. With 1, delivery stops while a failed pod is replaced.
 replicas: 2
 
+# A relay that starts with a lost slot stays up as `halted`, so that its alerts fire and `pgoutbox recover` can run in its pod.
+# With false, it exits.
+stayHalted: true
+
 # Sized for the default window. Raise the memory limit with `window.bytes`; see docs/sizing.md.
 resources:
   requests: {cpu: 50m, memory: 32Mi}

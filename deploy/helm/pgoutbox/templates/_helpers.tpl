@@ -158,6 +158,10 @@ env:
   - {name: PGOUTBOX_CONFIG, value: /etc/pgoutbox/pgoutbox.yaml}
   # The relay listens on every address of this family, which is the one that the probes use.
   - {name: PGOUTBOX_POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+  {{- /* Only a relay has an index. After `helm upgrade --reuse-values`, `stayHalted` can be missing, which means true. */}}
+  {{- if and (slice . 2) (ne (toString $root.Values.stayHalted) "false") }}
+  - {name: PGOUTBOX_STAY_HALTED, value: "true"}
+  {{- end }}
   {{- if gt (int $root.Values.shards) 1 }}
   - {name: PGOUTBOX_SHARDS, value: {{ int $root.Values.shards | quote }}}
   {{- range slice . 2 }}

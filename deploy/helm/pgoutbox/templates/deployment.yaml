@@ -24,9 +24,10 @@ containers:
       httpGet: {path: /livez, port: http{{ if include "pgoutbox.tls" $root }}, scheme: HTTPS{{ end }} }
       periodSeconds: 1
       failureThreshold: 60
-    # Ready when streaming or on standby. The short period speeds up rollouts.
+    # Ready if the pod can replace another without making delivery worse, even during an outage.
+    # The short period speeds up rollouts.
     readinessProbe:
-      httpGet: {path: /readyz, port: http{{ if include "pgoutbox.tls" $root }}, scheme: HTTPS{{ end }} }
+      httpGet: {path: "/readyz?rollout", port: http{{ if include "pgoutbox.tls" $root }}, scheme: HTTPS{{ end }} }
       periodSeconds: 1
     # Fails only if the relay's main loop stalls for 30 s, never because of PostgreSQL or a broker: a
     # restart would redeliver all unconfirmed events.

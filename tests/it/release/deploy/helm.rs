@@ -299,6 +299,22 @@ fn an_existing_service_account_serves_relays_and_hooks() {
     assert!(rendered_objects("shards").iter().all(|it| it["kind"] != "ServiceAccount"));
 }
 
+/// During an outage, `/readyz` without the query refuses the active instance, so a rollout could never finish.
+#[test]
+fn the_readiness_probe_asks_whether_a_rollout_may_continue() {
+    assert_eq!(Probe::from_chart("readinessProbe").path, "/readyz?rollout");
+}
+
+/// Only the values of `full` set `stayHalted`, to false.
+#[test]
+fn relays_stay_halted_unless_a_value_turns_that_off() {
+    let variable = "PGOUTBOX_STAY_HALTED";
+    for (name, expected) in [("small", Some("true")), ("shards", Some("true")), ("full", None)] {
+        assert_eq!(env_var(&deployment(name), variable), expected, "{name}");
+    }
+    assert_eq!(env_var(&sharded_object("Job", "shop-pgoutbox-init"), variable), None);
+}
+
 #[test]
 fn probes_and_scrapes_use_https_if_the_endpoint_has_tls() {
     for probe in ["startupProbe", "readinessProbe", "livenessProbe"] {
