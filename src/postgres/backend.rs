@@ -115,12 +115,15 @@ impl Backend for Postgres {
             return Ok(Vec::new());
         }
         let (report, session) = preflight(config, &self.settings, PreflightPurpose::Start).await?;
+        // Other instances start the sink test, which must know the pauses. A relay that fails its
+        // checks is listed too.
+        let verified = report.load_pauses_and_verify(session.as_ref(), &self.pauses).await;
         self.follow_instances_if_stored(&report);
         if let Some(session) = &session {
             // Whether this instance yields must be known before it first tries to take the stream.
             Box::pin(self.instances.refresh(session)).await;
         }
-        report.load_pauses_and_verify(session.as_ref(), &self.pauses).await?;
+        verified?;
 
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
         let warnings = report
