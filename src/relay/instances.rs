@@ -50,7 +50,7 @@ pub enum Presence {
     LacksBroker,
     /// It waits for another process to release the stream.
     Waiting,
-    /// It runs a session.
+    /// It runs a session, or has closed one to open the next at once.
     Active,
     /// The process is about to exit.
     Gone,

@@ -245,7 +245,10 @@ impl<B: Backend> Relay<B> {
                     let end = self.run_session(pipeline, *stream, &mut stop).await;
                     // Until the next session, no new event is read or sent.
                     self.publisher.update(|status| status.can_deliver = false);
-                    self.instances.set_presence(Presence::Idle);
+                    // An instance that reopens its stream stays the active one.
+                    if !matches!(end, SessionOutcome::Reopen) {
+                        self.instances.set_presence(Presence::Idle);
+                    }
                     match end {
                         SessionOutcome::Stopped => return Ok(()),
                         SessionOutcome::Exit(failure) => return Err(failure),
