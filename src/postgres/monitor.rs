@@ -277,8 +277,13 @@ impl Monitor {
             }
             // The report keeps its last values, whose timestamp shows how old they are.
             self.reports.send_modify(|report| report.lag.failure = Some(failure.to_string()));
-            let backoff = sleep(RECONNECT_BACKOFF.jittered_delay(failures));
-            target.exchange_during(&connection, backoff).await;
+            // A change of state suggests that the server is back, and the other instances then
+            // need this one's entry.
+            let mut relay = target.relay.clone();
+            let state = relay.borrow().state.name();
+            let delay = RECONNECT_BACKOFF.jittered_delay(failures);
+            let backoff = timeout(delay, until_state_changes(&mut relay, state));
+            target.exchange_during(&connection, backoff).await.ok();
             failures = failures.saturating_add(1);
         }
     }

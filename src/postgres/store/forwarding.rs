@@ -120,8 +120,10 @@ impl RequestReading {
 
 /// What has certainly happened to a request.
 enum RequestOutcome {
-    /// The request never runs, for this reason.
-    NotCarriedOut(&'static str),
+    /// Another request has taken the row first, so this one was not stored.
+    RowTaken,
+    /// The request was not accepted in time, and never runs.
+    Withdrawn,
     /// The active instance has stored `result` in this version of the row.
     Ran { result: Result<ParkedAnswer, Failure>, version: ExtraRowVersion<ForwardedRequest> },
 }
@@ -157,6 +159,19 @@ impl RequestForwarder {
     ) -> Result<ParkedAnswer, Failure> {
         let request = serde_json::to_value(request)
             .map_err(|error| not_carried_out("the request cannot be stored").cause(error))?;
+        loop {
+            if let Some(answer) = Box::pin(self.try_forward(&request, received_at)).await? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// Returns `None` if another request takes the free row first. Fails after [`STORE_LIMIT`].
+    async fn try_forward(
+        &self,
+        request: &Value,
+        received_at: Instant,
+    ) -> Result<Option<ParkedAnswer>, Failure> {
         let prepared =
             timeout_at(received_at + STORE_LIMIT, Box::pin(self.wait_for_free_row())).await;
         let (session, free) = prepared
@@ -171,7 +186,7 @@ impl RequestForwarder {
             epoch: free.epoch,
             accept_by: later(free.now, ACCEPT_TIMEOUT.min(time_left.saturating_sub(MIN_RUN_TIME))),
             answer_by: later(free.now, time_left),
-            stage: RequestStage::Waiting(request),
+            stage: RequestStage::Waiting(request.clone()),
         };
         let exchange = Box::pin(self.store_and_await(&session, &free, &waiting));
         let outcome = timeout_at(received_at + ANSWER_LIMIT, exchange)
@@ -180,13 +195,16 @@ impl RequestForwarder {
             .map_err(|failure| outcome_unknown("the answer cannot be read").cause(failure))?;
 
         match outcome {
-            RequestOutcome::NotCarriedOut(reason) => Err(not_carried_out(reason)),
+            RequestOutcome::RowTaken => Ok(None),
+            RequestOutcome::Withdrawn => {
+                Err(not_carried_out("the active instance did not accept it in time"))
+            }
             RequestOutcome::Ran { result, version } => {
                 let row = self.row();
                 let clear = Box::pin(row.replace(&session, &version, None, "true"));
                 // If this fails, the row becomes free when the request expires.
                 drop(timeout(CLEAR_TIMEOUT, clear).await);
-                result
+                result.map(Some)
             }
         }
     }
@@ -267,7 +285,7 @@ impl RequestForwarder {
     ) -> Result<RequestOutcome, Failure> {
         let row = self.row();
         let Some(stored) = row.replace(session, &free.version, Some(waiting), "true").await? else {
-            return Ok(RequestOutcome::NotCarriedOut("another request is in progress"));
+            return Ok(RequestOutcome::RowTaken);
         };
         sabotage::abort_if_active(Fault::DieAfterStoringRequest);
 
@@ -282,9 +300,7 @@ impl RequestForwarder {
                     if row.replace(session, &stored, None, "true").await?.is_none() {
                         continue;
                     }
-                    return Ok(RequestOutcome::NotCarriedOut(
-                        "the active instance did not accept it in time",
-                    ));
+                    return Ok(RequestOutcome::Withdrawn);
                 }
                 RequestStage::Waiting(_) | RequestStage::Accepted => continue,
                 RequestStage::Answered(answer) => Ok(answer),

@@ -30,8 +30,6 @@ use crate::relay::control::RequestSender;
 use crate::relay::instances::{InstanceChannel, InstanceEntry, Presence};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait after a failed exchange.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The longest time for which an exchange may delay its caller.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A standby that keeps crashing leaves an entry each time. A writer that finds this many removes
@@ -140,8 +138,8 @@ impl InstanceFollower {
             self.serve_request(&reading, began, relay);
             self.write_own_entry(session, &reading).await.map(drop)
         };
-        let delay = if self.attempt(exchange).await { EXCHANGE_INTERVAL } else { RETRY_DELAY };
-        self.state.lock().next_exchange_at = Instant::now() + delay;
+        self.attempt(exchange).await;
+        self.state.lock().next_exchange_at = Instant::now() + EXCHANGE_INTERVAL;
     }
 
     /// Removes this instance's entry, because the process is about to exit.
@@ -163,15 +161,14 @@ impl InstanceFollower {
         self.attempt(remove).await;
     }
 
-    /// Runs `steps` for a limited time, and returns whether they have succeeded.
-    async fn attempt(&self, steps: impl Future<Output = Result<(), Failure>>) -> bool {
+    /// Runs `steps` for a limited time. A failure marks the roster as outdated.
+    async fn attempt(&self, steps: impl Future<Output = Result<(), Failure>>) {
         let outcome = timeout(EXCHANGE_TIMEOUT, Box::pin(steps)).await;
         let outcome = outcome.unwrap_or_else(|_| Err(Failure::transient("timed out")));
         if let Err(failure) = &outcome {
             debug!(%failure, "cannot exchange entries with the other instances");
             self.channel.mark_roster_outdated();
         }
-        outcome.is_ok()
     }
 
     /// Reads both rows, and updates the roster. Returns `None` if the relay has no stored state.
