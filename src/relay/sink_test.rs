@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::instances::{InstanceChannel, Presence, Standing, TestedFault};
@@ -17,6 +17,8 @@ use crate::sink::start;
 
 /// How long to wait before a test is repeated.
 const RETEST_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest wait between tests that only serve another instance, which may have crashed.
+const MAX_REFERENCE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Starts a task that keeps the standing up to date, until the returned set is dropped.
 pub(super) fn spawn(
@@ -50,11 +52,14 @@ async fn test_when_needed(
 ) -> Infallible {
     let mut rosters = instances.roster.subscribe();
     let mut presences = instances.presence.subscribe();
+    let interval = RETEST_INTERVAL.min(sabotage::max_wait());
+    let mut reference_interval = interval;
     loop {
         let before = rosters.borrow_and_update().others.clone();
         let is_waiting = *presences.borrow_and_update() == Presence::Waiting;
         if !instances.standing().needs_test(&before, is_waiting) {
             instances.update_standing(Standing::stop_testing);
+            reference_interval = interval;
             // Neither wait can fail, because `instances` keeps the senders alive.
             tokio::select! {
                 _ = rosters.changed() => {}
@@ -72,8 +77,18 @@ async fn test_when_needed(
             }
             Err(failure) => debug!(%failure, "cannot test the sinks"),
         }
-        if instances.standing().needs_test(&instances.roster().others, is_waiting) {
-            sleep(RETEST_INTERVAL.min(sabotage::max_wait())).await;
+        if !instances.standing().needs_test(&instances.roster().others, is_waiting) {
+            continue;
+        }
+
+        sleep(interval).await;
+        if instances.standing().has_passed {
+            // The test only serves the others, so it backs off until their entries change.
+            let change = rosters.wait_for(|roster| roster.others != before);
+            let time_left = reference_interval.saturating_sub(interval);
+            let has_changed = timeout(time_left, change).await.is_ok();
+            let doubled = (reference_interval * 2).min(MAX_REFERENCE_INTERVAL);
+            reference_interval = if has_changed { interval } else { doubled };
         }
     }
 }

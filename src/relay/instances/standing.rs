@@ -1,8 +1,8 @@
 //! Decides whether this instance is worse than another one, from the results of their sink tests.
 //!
 //! A fault alone says little, because an outage gives it to every instance. So an instance that has
-//! never passed its test compares its faults with those of its *references*: the active instance,
-//! and the standbys that have passed.
+//! never passed its test compares its faults with those of its *references*: the active instance
+//! or, while no active one has a result, the standbys that have passed.
 //!
 //! ```text
 //!  Untested ── fault ──▶ Doubtful ── a reference lacks it ──▶ Worse
@@ -148,8 +148,12 @@ impl Standing {
 
 /// Returns `Fit` or `Worse` for an instance with `faults`, or `None` if no reference is tested.
 fn compare(faults: &[TestedFault], others: &[InstanceEntry]) -> Option<Verdict> {
+    // The active instance is preferred, because a standby's result may be left from a crash.
+    let has_active_result = others.iter().any(|other| other.is_active && other.faults.is_some());
+    let is_reference =
+        |other: &InstanceEntry| if has_active_result { other.is_active } else { other.has_passed };
     let mut verdict = None;
-    for reference in others.iter().filter(|other| other.is_active || other.has_passed) {
+    for reference in others.iter().filter(|other| is_reference(other)) {
         let Some(shared) = &reference.faults else { continue };
         if let Some(fault) = faults.iter().find(|fault| !shared.contains(&fault.digest)) {
             let better_instance = reference.name.clone();
@@ -219,7 +223,21 @@ mod tests {
     }
 
     #[test]
-    fn a_doubtful_instance_yields_only_to_another_configuration() {
+    fn a_standby_is_a_reference_only_until_the_active_instance_has_a_result() {
+        let crashed =
+            InstanceEntry { has_passed: true, faults: Some(Vec::new()), ..InstanceEntry::default() };
+        let mut others = vec![crashed];
+        let mut standing = tested_alone("outage");
+        standing.reconsider(&others);
+        assert!(matches!(standing.verdict, Verdict::Worse(_)));
+
+        others.extend(active_with(&["outage"]));
+        standing.reconsider(&others);
+        assert!(standing.shares_outage());
+    }
+
+    #[test]
+    fn an_uncompared_instance_yields_only_to_another_configuration() {
         let standing = tested_alone("outage");
         assert!(!standing.must_yield(CONFIG, &[]));
         assert!(!standing.must_yield(CONFIG, &active_with(&[])));
