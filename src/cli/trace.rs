@@ -23,6 +23,8 @@ use crate::service::status::ProblemKind;
 
 /// How long to wait for the running relay. The time is short, because a relay that is not streaming never answers.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for a standby, which forwards the request through the database.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Reads the outbox row, the parked events and the delivery receipts, so it also works for deleted rows and while the relay is
@@ -78,12 +80,16 @@ impl TraceArgs {
             Err(failure) if !self.url.is_empty() => return Err(failure),
             result => &result.ok(),
         };
+        let time_limit = match relay_client {
+            Some(client) if Box::pin(forwards_requests(client)).await => STANDBY_TIMEOUT,
+            _ => RELAY_TIMEOUT,
+        };
         // `trace` calls this to ask the running relay how many of the events that match `filter` are in flight or held in its memory.
         // It returns `None` if the relay does not answer.
         let locate = async |filter| {
             let client = relay_client.as_ref()?;
             let request = ParkedRequest::Locate(filter);
-            let answer = timeout(RELAY_TIMEOUT, client.send_request(&request)).await.ok()?;
+            let answer = timeout(time_limit, client.send_request(&request)).await.ok()?;
             answer.ok()
         };
         let mut events = trace(config, &target, self.table.clone(), &locate).await?;
@@ -129,6 +135,12 @@ impl TraceArgs {
         }
         Ok(())
     }
+}
+
+/// Whether any instance behind `client` passes its requests on to another, active one.
+async fn forwards_requests(client: &RelayClient) -> bool {
+    let statuses = timeout(RELAY_TIMEOUT, client.statuses()).await.unwrap_or_default();
+    statuses.iter().any(|status| status.instances.iter().any(|it| it.is_active && !it.is_this))
 }
 
 /// Formats what the running relay knows about delayed events, if anything. It need not concern the traced event.
