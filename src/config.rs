@@ -232,10 +232,11 @@ impl<S> Config<S> {
         routes.flat_map(|route| [&route.target].into_iter().chain(route.dead_letter()))
     }
 
-    /// Returns a digest by which instances compare their configurations. It ignores the `http`
-    /// section, which may differ between them, and the secrets, which it must not help to guess.
+    /// Returns a digest by which instances compare their configurations. It ignores `http` and
+    /// `alerts.labels`, which may differ between them, and the secrets, which it must not help to
+    /// guess.
     pub fn digest(&self) -> String {
-        show::digest_without_http(&self.redacted_yaml)
+        show::digest_shared_settings(&self.redacted_yaml)
     }
 
     pub fn http_scheme(&self) -> &'static str {

@@ -71,16 +71,23 @@ pub(super) fn render_redacted_yaml(root: &Field<'_>) -> String {
     serde_saphyr::to_string(&RedactedField(root)).unwrap_or_default()
 }
 
-/// Hashes a result of [`render_redacted_yaml`], apart from its `http` section.
-pub(super) fn digest_without_http(redacted_yaml: &str) -> String {
+/// Hashes a result of [`render_redacted_yaml`], apart from `http` and `alerts.labels`.
+pub(super) fn digest_shared_settings(redacted_yaml: &str) -> String {
     let mut hash = Context::new(&SHA256);
-    let mut is_in_http = false;
+    let mut is_in_alerts = false;
+    let mut is_ignored = false;
     for line in redacted_yaml.split_inclusive('\n') {
         let begins_section = line.starts_with(char::is_alphabetic);
         if begins_section {
-            is_in_http = line.starts_with("http:");
+            is_in_alerts = line.starts_with("alerts:");
+            is_ignored = line.starts_with("http:");
+        } else if is_in_alerts
+            && let Some(setting) = line.strip_prefix("  ")
+            && setting.starts_with(char::is_alphabetic)
+        {
+            is_ignored = setting.starts_with("labels:");
         }
-        if !is_in_http {
+        if !is_ignored {
             hash.update(line.as_bytes());
         }
     }

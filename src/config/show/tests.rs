@@ -185,7 +185,7 @@ fn passwords_in_other_drivers_connection_strings_are_hidden() {
 }
 
 #[test]
-fn the_digest_ignores_only_secrets_and_the_http_section() {
+fn the_digest_ignores_only_secrets_and_the_settings_of_one_instance() {
     let digest = |password: &str, settings: &str| {
         let text = format!(
             "{{source: {{postgres: {{url: 'postgres://me:{password}@db/shop'}}}}, {settings}}}"
@@ -196,4 +196,8 @@ fn the_digest_ignores_only_secrets_and_the_http_section() {
     assert_eq!(digest("rotated", "http: {listen: '127.0.0.1:2'}"), original);
     assert_ne!(digest("hush", "max_rate: 5"), original);
     assert_ne!(digest("hush", "monitor: {interval: 7s}"), original);
+
+    let labeled = digest("hush", "alerts: {labels: {host: a}}");
+    assert_eq!(digest("hush", "alerts: {labels: {host: b, zone: c}}"), labeled);
+    assert_ne!(digest("hush", "alerts: {labels: {host: a}, runbooks: 'https://wiki/a'}"), labeled);
 }
