@@ -54,6 +54,21 @@ impl SourceConfig {
         }
     }
 
+    /// Whether a relay with this source takes the same lease as one with `other`.
+    pub fn shares_lease_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Postgres(this), Self::Postgres(other)) => this.slot == other.slot,
+            #[cfg(feature = "cassandra")]
+            (Self::Cassandra(this), Self::Cassandra(other)) => {
+                this.keyspace == other.keyspace
+                    && this.group == other.group
+                    && this.sharding.own_shard == other.sharding.own_shard
+            }
+            #[cfg(feature = "cassandra")]
+            _ => false,
+        }
+    }
+
     /// Returns the consumer group under which a Cassandra relay stores its position. PostgreSQL has none.
     pub fn group(&self) -> Option<&str> {
         match self {

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use super::backend::{SettledProgress, Stream};
 use super::control::{ParkedAnswer, RequestReceiver};
 use super::core::{Core, Effects, Input, Now, Pipeline, SessionEnd, TICK_INTERVAL};
+use super::instances::InstanceChannel;
 use super::pause::{PauseChannel, Pauses};
 use super::report::liveness::Liveness;
 use super::report::publisher::Publisher;
@@ -46,6 +47,7 @@ pub(super) struct RelayChannels<'a> {
     /// The heartbeat that the liveness probe checks.
     pub(super) liveness: &'a Liveness,
     pub(super) pause_channel: &'a PauseChannel,
+    pub(super) instances: &'a InstanceChannel,
 }
 
 /// How a session has ended, which tells the supervisor what to do next. `S` is the backend's source.
@@ -287,6 +289,7 @@ impl<'a, S: Source> Driver<'a, S> {
         };
         if keeps_stream {
             self.source.keep_for_next_session().await;
+            self.channels.instances.set_kept_lease(true);
         }
 
         let confirmed = self.effects.confirm;

@@ -38,6 +38,8 @@ pub struct InstanceChannel {
     pub(super) roster: watch::Sender<Roster>,
     /// Whether this process has ever tried to store its entry.
     may_have_stored_entry: Arc<AtomicBool>,
+    /// Whether a session has closed cleanly and kept the lease, and the next one has not begun.
+    has_kept_lease: Arc<AtomicBool>,
 }
 
 /// How this instance relates to the stream.
@@ -90,6 +92,14 @@ impl InstanceChannel {
 
     pub fn may_have_stored_entry(&self) -> bool {
         self.may_have_stored_entry.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_kept_lease(&self, is_kept: bool) {
+        self.has_kept_lease.store(is_kept, Ordering::Relaxed);
+    }
+
+    pub fn has_kept_lease(&self) -> bool {
+        self.has_kept_lease.load(Ordering::Relaxed)
     }
 
     pub fn presence(&self) -> Presence {

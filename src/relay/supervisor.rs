@@ -340,11 +340,29 @@ impl<B: Backend> Relay<B> {
         self.has_streamed = true;
         self.instances.update_standing(Standing::record_session);
         self.instances.set_presence(Presence::Active);
-        let Self { config, sink_reports, requests, publisher, liveness, pause_channel, .. } = self;
+        self.instances.set_kept_lease(false);
+        let Self {
+            config,
+            sink_reports,
+            requests,
+            publisher,
+            liveness,
+            pause_channel,
+            instances,
+            ..
+        } = self;
         Driver::new(
             pipeline,
             &config.sinks,
-            RelayChannels { sink_reports, requests, stop, publisher, liveness, pause_channel },
+            RelayChannels {
+                sink_reports,
+                requests,
+                stop,
+                publisher,
+                liveness,
+                pause_channel,
+                instances,
+            },
             stream,
         )
         .run()

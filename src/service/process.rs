@@ -341,8 +341,7 @@ async fn run_until_stop_or_reload(
 
 /// Returns how the relay of `running` stops for that of `next`, which may read another stream.
 fn stop_for_reload(running: &Config, next: &Config) -> StopRequest {
-    let slot = |config: &Config| config.source.postgres().and_then(|source| source.slot.clone());
-    if slot(running) == slot(next) && running.source.group() == next.source.group() {
+    if running.source.shares_lease_with(&next.source) {
         StopRequest::KeepStream
     } else {
         StopRequest::ReleaseStream

@@ -2,7 +2,7 @@
 //! [extra row](super::extra_row) `<slot>/instances/state`, and notices forwarded requests.
 //!
 //! The monitor lends its connection. An instance writes only if its entry has changed, and only if
-//! another instance could read it, so idle and lone relays write nothing. No statement locks the
+//! another instance could read it, so idle and lone relays write nothing. No exchange locks the
 //! relay's own row, and no failure reaches the session.
 
 use std::collections::BTreeMap;
@@ -19,6 +19,7 @@ use super::extra_row::{
     BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion, NOW_MICROS_SQL,
 };
 use super::forwarding::{RequestForwarder, RequestReading};
+use super::lease;
 use super::parked::EpochHolder;
 use super::process::ThisProcess;
 use crate::config::{Config, PostgresConfig};
@@ -142,15 +143,21 @@ impl InstanceFollower {
         self.state.lock().next_exchange_at = Instant::now() + EXCHANGE_INTERVAL;
     }
 
-    /// Removes this instance's entry, because the process is about to exit.
+    /// Removes this instance's entry, and releases a lease that was kept for a next session,
+    /// because the process is about to exit.
     pub async fn leave(&self) {
         self.channel.set_presence(Presence::Gone);
         let Some(forwarder) = &self.forwarder else { return };
-        if !self.channel.may_have_stored_entry() {
+        // Any other lease must expire, because a failed session may still have events in flight.
+        let has_kept_lease = self.channel.has_kept_lease();
+        if !has_kept_lease && !self.channel.may_have_stored_entry() {
             return;
         }
         let remove = async {
             let session = forwarder.connect().await?;
+            if has_kept_lease {
+                lease::release(&session, &forwarder.slot).await?;
+            }
             while let Some(reading) = self.read(&session).await? {
                 if self.write_own_entry(&session, &reading).await? {
                     break;

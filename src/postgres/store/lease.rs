@@ -66,6 +66,18 @@ pub async fn take(session: &SqlSession, holder: &EpochHolder) -> Result<(), Fail
     session.batch("taking the lease", &sql).await
 }
 
+/// Releases the lease of the relay `name`, if this process holds it. No event may be in flight.
+pub async fn release(session: &SqlSession, name: &str) -> Result<(), Failure> {
+    let sql = format!(
+        "SET LOCAL synchronous_commit = local;
+         UPDATE pgoutbox.relay SET held_by = NULL, held_until = clock_timestamp()
+         WHERE slot = {} AND held_by = {}",
+        literal(name),
+        literal(&ThisProcess::new().name)
+    );
+    session.batch("releasing the lease", &sql).await
+}
+
 /// Makes `new_slot`'s relay wait for the leases of `old_slots`, which it replaces. Their holders may still be sending.
 pub async fn inherit(
     session: &SqlSession,

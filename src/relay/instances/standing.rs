@@ -224,8 +224,11 @@ mod tests {
 
     #[test]
     fn a_standby_is_a_reference_only_until_the_active_instance_has_a_result() {
-        let crashed =
-            InstanceEntry { has_passed: true, faults: Some(Vec::new()), ..InstanceEntry::default() };
+        let crashed = InstanceEntry {
+            has_passed: true,
+            faults: Some(Vec::new()),
+            ..InstanceEntry::default()
+        };
         let mut others = vec![crashed];
         let mut standing = tested_alone("outage");
         standing.reconsider(&others);

@@ -11,7 +11,7 @@ use tokio::task::{JoinHandle, block_in_place};
 
 use super::{Fixture, Instance, Mode, assert_contains, has_kind};
 use crate::support::{
-    Database, PrivatePooler, Proxy, Relay, Server, Settings, small_unless_soak,
+    Database, PrivatePooler, Proxy, Relay, Server, Settings, small_unless_soak, wait_until,
     wait_while_progressing,
 };
 
@@ -20,6 +20,8 @@ in_both_modes!(
     the_command_names_the_instances_with_another_configuration,
     a_reload_that_loses_the_stream_fails,
     no_lease_of_a_reload_delays_a_later_failover,
+    a_stop_before_the_next_session_releases_the_kept_lease,
+    an_instance_stays_active_while_it_reopens_the_stream,
 );
 on_postgres!(a_reload_through_a_pooler_keeps_the_stream);
 
@@ -157,6 +159,48 @@ async fn no_lease_of_a_reload_delays_a_later_failover(server: Server, mode: Mode
     reload_with_new_path(&fixture, &mut standby, &fixture.settings, 3).await;
     assert!(standby.relay.terminate().await.success());
     assert!(!fixture.is_true(HAS_LEASE_SQL).await);
+}
+
+/// The new configuration passes its test, and then halts, because its added table is dropped.
+async fn a_stop_before_the_next_session_releases_the_kept_lease(server: Server, mode: Mode) {
+    let mut fixture = Fixture::new(server, mode).await;
+    fixture.settings = fixture.settings.with("grace_period", "60s");
+    let mut active = Instance::start_active(&fixture.settings).await;
+    let with_added_table = add_table_with_event(&fixture).await;
+
+    // An unanswered request keeps the old session open after the test of the new configuration.
+    fixture.receiver.hold_responses();
+    fixture.deliver_order(1).await;
+    active.rewrite_config(&with_added_table);
+    active.relay.signal("HUP");
+    active.relay.wait_state("stopping").await;
+    fixture.database.sql().run("DROP TABLE added").await;
+    fixture.receiver.release_responses();
+    active.relay.wait_state("halted").await;
+    assert!(fixture.is_true(HAS_LEASE_SQL).await);
+
+    active.relay.terminate().await;
+    assert!(!fixture.is_true(HAS_LEASE_SQL).await);
+}
+
+/// The backfill of an added table makes the instance reopen its stream.
+async fn an_instance_stays_active_while_it_reopens_the_stream(server: Server, mode: Mode) {
+    let fixture = Fixture::new(server, mode).await;
+    let mut active = Instance::start_active(&fixture.settings).await;
+    let output = active.reload(&add_table_with_event(&fixture).await);
+    assert_contains(&output, "(this instance) delivers with the new configuration");
+
+    wait_until("the end of the backfill", async || {
+        let status = active.relay.status().await?;
+        if status["state"] == "streaming" {
+            assert_eq!(status["active"]["name"], active.name, "{status}");
+        }
+        let has_arrived = fixture.arrivals().iter().any(|(n, _)| *n == FIRST_ADDED_TABLE_EVENT);
+        // In WAL mode, the session that returns to the slot clears the lease.
+        let is_over = mode == Mode::Polling || !fixture.is_true(HAS_LEASE_SQL).await;
+        (has_arrived && is_over).then_some(())
+    })
+    .await;
 }
 
 /// Reloads `active` with `settings` and the path `/v<n>`, and asserts that order `n` goes there.
