@@ -53,6 +53,12 @@ impl Delivery {
                 }
             }
         }
+        if let Some(standby) = self.differing_successor() {
+            text += &format!(
+                "standby   `{}` will take over without the new configuration, unless this instance resumes first\n",
+                standby.name
+            );
+        }
         for other in status.instances.iter().filter(|it| it.has_same_config == Some(false)) {
             text +=
                 &format!("differs   `{}` has another configuration; reload it too\n", other.name);
@@ -85,7 +91,7 @@ impl Delivery {
         const UNKNOWN: &str = "an unknown configuration";
         let Some(active) = self.active() else {
             return self
-                .is_standby()
+                .waits_for_stream()
                 .then(|| ("an instance that is not listed".to_owned(), UNKNOWN));
         };
         let configuration = match active.has_same_config {
@@ -96,13 +102,25 @@ impl Delivery {
         (!active.is_this).then(|| (format!("`{}`", active.name), configuration))
     }
 
+    /// If this instance is halted and no other is active yet, returns a standby that may lack the
+    /// new configuration.
+    fn differing_successor(&self) -> Option<&InstanceStatus> {
+        if !matches!(self.0.relay.state, State::Halted { .. }) || self.active().is_some() {
+            return None;
+        }
+        let mut standbys = self.0.instances.iter().filter(|it| it.state == "standby");
+        standbys.find(|standby| standby.has_same_config != Some(true))
+    }
+
     fn may_learn_active_instance(&self) -> bool {
-        let has_others = self.is_standby() || self.0.instances.len() > 1;
+        let has_others = self.waits_for_stream() || self.0.instances.len() > 1;
         self.can_list_others() && has_others && self.active().is_none()
     }
 
-    fn is_standby(&self) -> bool {
-        matches!(self.0.relay.state, State::Standby { .. })
+    /// Whether another process has the stream. A standby that is not ready is `Blocked`.
+    fn waits_for_stream(&self) -> bool {
+        let may_wait = matches!(self.0.relay.state, State::Standby { .. } | State::Blocked { .. });
+        may_wait && !self.0.is_active()
     }
 
     /// A Cassandra relay, which has a consumer group, lists only itself.
@@ -135,5 +153,25 @@ mod tests {
             assert_eq!(outcome.is_ok(), is_accepted, "{has_same_config:?}");
         }
         assert!(standby_beside(None).require_new_configuration("URL").is_err());
+    }
+
+    #[test]
+    fn a_blocked_instance_has_lost_the_stream_unless_it_is_active() {
+        let mut view = standby_beside(None);
+        view.0.relay.state = State::Blocked { reason: "not ready to take over".to_owned() };
+        assert!(view.require_new_configuration("URL").is_err());
+
+        view.0.instances[0].is_active = true;
+        assert!(view.require_new_configuration("URL").is_ok());
+    }
+
+    #[test]
+    fn a_halted_instance_names_the_standby_that_will_take_over() {
+        let standby = InstanceStatus { state: "standby".to_owned(), ..InstanceStatus::default() };
+        let mut view = standby_beside(Some(standby));
+        assert!(!view.describe().contains("will take over"));
+
+        view.0.relay.state = State::halted(&Failure::fixable("a table is missing"));
+        assert!(view.describe().contains("will take over"));
     }
 }
