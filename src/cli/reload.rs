@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use self::delivery::Delivery;
+use self::delivery::InstancesAfterReload;
 use super::endpoint::{fetch_status, relay_at_url, request_failure};
 use super::screen::{print, print_note};
 use super::{ConfigArgs, duration, local_connect_address, output_failure, runtime};
@@ -110,10 +110,10 @@ pub(super) fn run(arguments: ReloadArgs) -> Result<ExitCode, Failure> {
             print_note(reason);
         }
 
-        let delivery = runtime.block_on(Box::pin(Delivery::observe(&peer, *status)));
-        print(&delivery.describe()).map_err(output_failure)?;
+        let instances = runtime.block_on(Box::pin(InstancesAfterReload::observe(&peer, *status)));
+        print(&instances.describe()).map_err(output_failure)?;
         if was_active {
-            delivery.require_new_configuration(&url)?;
+            instances.require_new_configuration(&url)?;
         }
     }
     Ok(ExitCode::SUCCESS)

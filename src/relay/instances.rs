@@ -1,7 +1,7 @@
 //! Lets the instances of one relay know of each other.
 //!
 //! ```text
-//!  supervisor ── presence, standing ──▶ ┌─────────────────┐ ── own entry ──▶
+//!  supervisor ── role, test history ──▶ ┌─────────────────┐ ── own entry ──▶
 //!  service ───── state, report ───────▶ │ InstanceChannel │                  backend
 //!  both ◀─────── roster ─────────────── └─────────────────┘ ◀── roster ─────
 //! ```
@@ -13,8 +13,8 @@
 //! less accurate, or delay a takeover by the time for which an instance
 //! [yields](InstanceChannel::must_yield).
 
+mod fitness;
 mod roster;
-mod standing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,18 +23,18 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::fitness::{Fitness, SinkTestHistory, TestedFault, UnsharedFault};
 pub use self::roster::{InstanceEntry, Roster};
-pub use self::standing::{Shortcoming, Standing, TestedFault, Verdict};
 use crate::primitives::host;
 
 /// What this process knows of itself and of the other instances. Clones share their state, which
 /// continues across reloads.
 #[derive(Clone, Debug, Default)]
 pub struct InstanceChannel {
-    /// The fields of this instance's entry that its presence and its standing do not determine.
+    /// The state, report and configuration digest of this instance's entry.
     description: watch::Sender<InstanceEntry>,
-    pub(super) presence: watch::Sender<Presence>,
-    pub(super) standing: watch::Sender<Standing>,
+    pub(super) role: watch::Sender<StreamRole>,
+    pub(super) test_history: watch::Sender<SinkTestHistory>,
     pub(super) roster: watch::Sender<Roster>,
     /// Whether this process has ever tried to store its entry.
     may_have_stored_entry: Arc<AtomicBool>,
@@ -44,10 +44,10 @@ pub struct InstanceChannel {
 
 /// How this instance relates to the stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Presence {
+pub enum StreamRole {
     /// It is starting, reconnecting or halted between sessions.
     #[default]
-    Idle,
+    BetweenSessions,
     /// It leaves the stream to others, because its only sink cannot connect.
     LacksBroker,
     /// It waits for another process to release the stream.
@@ -62,14 +62,14 @@ impl InstanceChannel {
     /// Returns this instance's entry, without the process and the epoch, which the backend adds.
     pub fn own_entry(&self) -> InstanceEntry {
         let description = self.description.borrow().clone();
-        let standing = self.standing();
+        let history = self.test_history();
         InstanceEntry {
             name: host::describe_process(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            is_active: self.presence() == Presence::Active,
-            has_passed: standing.has_passed,
-            faults: standing.fault_digests(),
-            is_worse: matches!(standing.verdict, Verdict::Worse(_)),
+            is_active: self.role() == StreamRole::Active,
+            has_passed: history.has_passed,
+            faults: history.fault_digests(),
+            is_worse: matches!(history.fitness, Fitness::Worse(_)),
             ..description
         }
     }
@@ -102,20 +102,20 @@ impl InstanceChannel {
         self.has_kept_lease.load(Ordering::Relaxed)
     }
 
-    pub fn presence(&self) -> Presence {
-        *self.presence.borrow()
+    pub fn role(&self) -> StreamRole {
+        *self.role.borrow()
     }
 
-    pub fn set_presence(&self, presence: Presence) {
-        modify(&self.presence, |current| *current = presence);
+    pub fn set_role(&self, role: StreamRole) {
+        modify(&self.role, |current| *current = role);
     }
 
-    pub fn standing(&self) -> Standing {
-        self.standing.borrow().clone()
+    pub fn test_history(&self) -> SinkTestHistory {
+        self.test_history.borrow().clone()
     }
 
-    pub(super) fn update_standing(&self, change: impl FnOnce(&mut Standing)) {
-        modify(&self.standing, change);
+    pub(super) fn update_test_history(&self, change: impl FnOnce(&mut SinkTestHistory)) {
+        modify(&self.test_history, change);
     }
 
     pub fn roster(&self) -> Roster {
@@ -144,7 +144,7 @@ impl InstanceChannel {
     /// Whether this instance should leave a free stream to another one for a while.
     pub fn must_yield(&self) -> bool {
         let config_digest = self.description.borrow().config_digest.clone();
-        self.standing().must_yield(&config_digest, &self.roster().others)
+        self.test_history().must_yield(&config_digest, &self.roster().others)
     }
 }
 

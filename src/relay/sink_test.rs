@@ -1,4 +1,4 @@
-//! Tests this instance's sinks in the background whenever its [`Standing`] needs that. A lone
+//! Tests this instance's sinks in the background whenever its [`SinkTestHistory`] needs that. A lone
 //! relay runs no test.
 
 use std::convert::Infallible;
@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::instances::{InstanceChannel, Presence, Standing, TestedFault};
+use super::instances::{InstanceChannel, SinkTestHistory, StreamRole, TestedFault};
 use super::pause::PauseChannel;
 use crate::config::Config;
 use crate::primitives::sabotage;
@@ -20,7 +20,7 @@ const RETEST_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest wait between tests that only serve another instance, which may have crashed.
 const MAX_REFERENCE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Starts a task that keeps the standing up to date, until the returned set is dropped.
+/// Starts a task that keeps the test history up to date, until the returned set is dropped.
 pub(super) fn spawn(
     config: Config,
     pauses: PauseChannel,
@@ -51,19 +51,19 @@ async fn test_when_needed(
     instances: &InstanceChannel,
 ) -> Infallible {
     let mut rosters = instances.roster.subscribe();
-    let mut presences = instances.presence.subscribe();
+    let mut roles = instances.role.subscribe();
     let interval = RETEST_INTERVAL.min(sabotage::max_wait());
     let mut reference_interval = interval;
     loop {
         let before = rosters.borrow_and_update().others.clone();
-        let is_waiting = *presences.borrow_and_update() == Presence::Waiting;
-        if !instances.standing().needs_test(&before, is_waiting) {
-            instances.update_standing(Standing::stop_testing);
+        let is_waiting = *roles.borrow_and_update() == StreamRole::Waiting;
+        if !instances.test_history().needs_test(&before, is_waiting) {
+            instances.update_test_history(SinkTestHistory::stop_testing);
             reference_interval = interval;
             // Neither wait can fail, because `instances` keeps the senders alive.
             tokio::select! {
                 _ = rosters.changed() => {}
-                _ = presences.changed() => {}
+                _ = roles.changed() => {}
             }
             continue;
         }
@@ -73,16 +73,17 @@ async fn test_when_needed(
             Ok(faults) => {
                 let faults = faults.iter().map(describe_fault).collect();
                 let after = instances.roster().others;
-                instances.update_standing(|standing| standing.record_test(faults, &before, &after));
+                instances
+                    .update_test_history(|history| history.record_test(faults, &before, &after));
             }
             Err(failure) => debug!(%failure, "cannot test the sinks"),
         }
-        if !instances.standing().needs_test(&instances.roster().others, is_waiting) {
+        if !instances.test_history().needs_test(&instances.roster().others, is_waiting) {
             continue;
         }
 
         sleep(interval).await;
-        if instances.standing().has_passed {
+        if instances.test_history().has_passed {
             // The test only serves the others, so it backs off until their entries change.
             let change = rosters.wait_for(|roster| roster.others != before);
             let time_left = reference_interval.saturating_sub(interval);
@@ -98,7 +99,7 @@ async fn follow_references(instances: &InstanceChannel) -> Infallible {
     let mut rosters = instances.roster.subscribe();
     loop {
         let others = rosters.borrow_and_update().others.clone();
-        instances.update_standing(|standing| standing.reconsider(&others));
+        instances.update_test_history(|history| history.reconsider(&others));
         // The wait cannot fail, because `instances` keeps the sender alive.
         rosters.changed().await.ok();
     }

@@ -2,23 +2,23 @@
 //!
 //! The state `standby` passes the readiness probe, and in a rolling update an orchestrator such as Kubernetes then stops the
 //! active instance. A successor that cannot reach its brokers would thus interrupt delivery. So an
-//! instance reports `standby` only if its [`Verdict`] is `Fit`.
+//! instance reports `standby` only if its [`Fitness`] is `Fit`.
 
 use std::convert::Infallible;
 
 use tokio::sync::watch;
 
-use super::instances::{InstanceChannel, Presence, TestedFault, Verdict};
+use super::instances::{Fitness, InstanceChannel, StreamRole, TestedFault};
 use super::report::state::State;
 
-/// Publishes each state that the backend reports while it opens the stream, as the verdict
-/// qualifies it. Runs until it is cancelled.
+/// Publishes each state that the backend reports while it opens the stream, but shows `Starting`
+/// or `Blocked` unless the instance is fit. Runs until it is cancelled.
 pub(super) async fn publish_states(
     instances: &InstanceChannel,
     mut backend_states: watch::Receiver<State>,
     publish: impl Fn(State),
 ) -> Infallible {
-    let mut standings = instances.standing.subscribe();
+    let mut histories = instances.test_history.subscribe();
     // Until the backend reports a state, the previous one stands.
     let mut is_open = backend_states.changed().await.is_ok();
     while is_open {
@@ -26,35 +26,35 @@ pub(super) async fn publish_states(
         publish(enter_state(instances, reported));
         is_open = tokio::select! {
             changed = backend_states.changed() => changed.is_ok(),
-            changed = standings.changed() => changed.is_ok(),
+            changed = histories.changed() => changed.is_ok(),
         };
     }
     std::future::pending().await
 }
 
-/// Sets this instance's presence from a state that the backend has `reported` without a session,
+/// Sets this instance's role from a state that the backend has `reported` without a session,
 /// and returns the state to show.
 pub(super) fn enter_state(instances: &InstanceChannel, reported: State) -> State {
     // Any state other than `Starting` means that the backend waits for another instance.
     let is_waiting = !matches!(reported, State::Starting { .. });
-    instances.set_presence(if is_waiting { Presence::Waiting } else { Presence::Idle });
+    instances.set_role(if is_waiting { StreamRole::Waiting } else { StreamRole::BetweenSessions });
     if !is_waiting && !instances.must_yield() {
         return reported;
     }
 
-    match instances.standing().verdict {
-        Verdict::Fit => reported,
+    match instances.test_history().fitness {
+        Fitness::Fit => reported,
         // The default state is `Starting`.
-        Verdict::Untested => State::default(),
-        Verdict::Doubtful(fault) => not_ready("", &fault),
-        Verdict::Worse(it) => not_ready(&format!("{}: ", it.describe()), &it.fault),
+        Fitness::Untested => State::default(),
+        Fitness::NotYetCompared(fault) => not_ready("", &fault),
+        Fitness::Worse(it) => not_ready(&format!("{}: ", it.describe()), &it.fault),
     }
 }
 
-/// Returns the state of a standby with `fault`, whose error follows `lead`. `Blocked` fails the
+/// Returns the state of a standby with `fault`, whose error follows `prefix`. `Blocked` fails the
 /// readiness probe, so that an orchestrator keeps the active instance. If that stops anyway, the
 /// standby still takes over, because it may be able to deliver some events.
-fn not_ready(lead: &str, TestedFault { error, fix, .. }: &TestedFault) -> State {
+fn not_ready(prefix: &str, TestedFault { error, fix, .. }: &TestedFault) -> State {
     let fix = fix.as_ref().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
-    State::Blocked { reason: format!("not ready to take over: {lead}{error}{fix}") }
+    State::Blocked { reason: format!("not ready to take over: {prefix}{error}{fix}") }
 }

@@ -29,7 +29,7 @@ use super::backend::{Backend, OpenContext, Opened, Stream};
 use super::control::{RequestReceiver, RequestSender};
 use super::core::Pipeline;
 use super::driver::{Driver, RelayChannels, SessionOutcome};
-use super::instances::{InstanceChannel, Presence, Standing, TestedFault};
+use super::instances::{InstanceChannel, SinkTestHistory, StreamRole, TestedFault};
 use super::pause::PauseChannel;
 use super::report::journal::Journal;
 use super::report::liveness::Liveness;
@@ -189,10 +189,10 @@ impl<B: Backend> Relay<B> {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
                     let lacks_broker = self.sink_failure.is_some();
-                    self.instances.set_presence(if lacks_broker {
-                        Presence::LacksBroker
+                    self.instances.set_role(if lacks_broker {
+                        StreamRole::LacksBroker
                     } else {
-                        Presence::Idle
+                        StreamRole::BetweenSessions
                     });
                     // Only a setback keeps the relay halted, and there can be none before the first session.
                     let stays_halted = false;
@@ -212,15 +212,15 @@ impl<B: Backend> Relay<B> {
         result
     }
 
-    /// Makes this relay the one that speaks for the process among the instances. The sinks are
-    /// tested as needed until the returned set is dropped.
+    /// Makes this instance's entry describe this relay. The sinks are tested as needed until the
+    /// returned set is dropped.
     fn join_instances(&mut self) -> JoinSet<Infallible> {
         self.instances.set_config_digest(self.config.digest());
-        self.instances.set_presence(Presence::Idle);
+        self.instances.set_role(StreamRole::BetweenSessions);
         if let Some(faults) = self.reload_faults.take() {
             // The other instances at the start of that test are unknown.
             let others = self.instances.roster().others;
-            self.instances.update_standing(|standing| standing.record_test(faults, &[], &others));
+            self.instances.update_test_history(|history| history.record_test(faults, &[], &others));
         }
         sink_test::spawn(self.config.clone(), self.pause_channel.clone(), self.instances.clone())
     }
@@ -247,7 +247,7 @@ impl<B: Backend> Relay<B> {
                     self.publisher.update(|status| status.can_deliver = false);
                     // An instance that reopens its stream stays the active one.
                     if !matches!(end, SessionOutcome::Reopen) {
-                        self.instances.set_presence(Presence::Idle);
+                        self.instances.set_role(StreamRole::BetweenSessions);
                     }
                     match end {
                         SessionOutcome::Stopped => return Ok(()),
@@ -285,7 +285,7 @@ impl<B: Backend> Relay<B> {
                     RETRY_BACKOFF
                 }
                 Err(failure) => {
-                    self.instances.set_presence(Presence::Idle);
+                    self.instances.set_role(StreamRole::BetweenSessions);
                     self.handle_failure(failure, pipeline.setback.is_some())?
                 }
             };
@@ -338,8 +338,8 @@ impl<B: Backend> Relay<B> {
         stop: &mut StopSignal,
     ) -> SessionOutcome<B::Source> {
         self.has_streamed = true;
-        self.instances.update_standing(Standing::record_session);
-        self.instances.set_presence(Presence::Active);
+        self.instances.update_test_history(SinkTestHistory::record_session);
+        self.instances.set_role(StreamRole::Active);
         self.instances.set_kept_lease(false);
         let Self {
             config,

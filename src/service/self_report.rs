@@ -1,7 +1,7 @@
 //! Keeps the state and the report in this instance's entry up to date, for the other instances.
 //!
 //! Every change of the entry is a write to the database. So a report is replaced at once only if it
-//! describes another situation, at most once per `monitor.interval` if only its figures have
+//! has other causes, at most once per `monitor.interval` if only its counts have
 //! changed, and never because of an age or the wording of an error.
 
 use std::convert::Infallible;
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::status::{ActiveStatus, Status};
-use crate::relay::instances::Presence;
+use crate::relay::instances::StreamRole;
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -24,7 +24,7 @@ pub(super) fn spawn(status: Status) -> JoinSet<Infallible> {
         loop {
             let instances = &status.instances;
             let has_readers =
-                instances.presence() == Presence::Active && !instances.roster().others.is_empty();
+                instances.role() == StreamRole::Active && !instances.roster().others.is_empty();
             let current = if has_readers { status.snapshot().active } else { None };
             let interval = status.config.monitor.interval;
             published =
@@ -45,12 +45,12 @@ struct PublishedReport {
 }
 
 impl PublishedReport {
-    /// Returns the report to publish. `figures_interval` limits how often figures are updated.
-    fn next(previous: Option<Self>, current: ActiveStatus, figures_interval: Duration) -> Self {
+    /// Returns the report to publish. `counts_interval` limits how often counts are updated.
+    fn next(previous: Option<Self>, current: ActiveStatus, counts_interval: Duration) -> Self {
         let is_accurate = |previous: &Self| {
-            let may_update_figures = previous.at.elapsed() >= figures_interval;
-            situation(&previous.report) == situation(&current)
-                && (!may_update_figures || figures(&previous.report) == figures(&current))
+            let may_update_counts = previous.at.elapsed() >= counts_interval;
+            causes(&previous.report) == causes(&current)
+                && (!may_update_counts || counts(&previous.report) == counts(&current))
         };
         match previous.filter(is_accurate) {
             Some(previous) => previous,
@@ -59,8 +59,8 @@ impl PublishedReport {
     }
 }
 
-/// Extracts the state, the problems, the obstacles and the pauses, without any figure or message.
-fn situation(report: &ActiveStatus) -> Vec<Value> {
+/// Extracts the state, the problems, the obstacles and the pauses, without any count or message.
+fn causes(report: &ActiveStatus) -> Vec<Value> {
     let mut parts = vec![json!(report.state)];
     for entry in report.attention.iter().filter(|entry| entry.kind.is_some()) {
         parts.push(json!([entry.kind, entry.origin, entry.severity, entry.alerts]));
@@ -79,8 +79,8 @@ fn situation(report: &ActiveStatus) -> Vec<Value> {
     parts
 }
 
-/// Extracts the figures that a failed retry leaves unchanged.
-fn figures(ActiveStatus { parked, paused, .. }: &ActiveStatus) -> Vec<Value> {
+/// Extracts the counts. It omits what each failed retry changes, so an idle relay writes nothing.
+fn counts(ActiveStatus { parked, paused, .. }: &ActiveStatus) -> Vec<Value> {
     let mut parts = vec![json!([parked.events, parked.settled, parked.more_obstacles])];
     parts.extend(parked.obstacles.iter().map(|it| json!([it.events, it.parked, it.event])));
     parts.extend(paused.iter().map(|pause| json!(pause.events)));

@@ -50,7 +50,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
-use crate::relay::instances::{InstanceChannel, InstanceEntry, Shortcoming, Verdict};
+use crate::relay::instances::{Fitness, InstanceChannel, InstanceEntry, UnsharedFault};
 use crate::relay::report::journal::Journal;
 use crate::relay::report::liveness::Liveness;
 use crate::relay::report::state::{RelayStatus, State};
@@ -192,8 +192,8 @@ impl Status {
             instance: own_entry.name.clone(),
             instances: InstanceStatus::list(&own_entry, &roster),
             active: ActiveStatus::in_roster(&roster),
-            shortcoming: match self.instances.standing().verdict {
-                Verdict::Worse(shortcoming) => Some(shortcoming),
+            unshared_fault: match self.instances.test_history().fitness {
+                Fitness::Worse(unshared_fault) => Some(unshared_fault),
                 _ => None,
             },
             problems: Vec::new(),
@@ -278,7 +278,7 @@ pub struct StatusSnapshot {
     /// Why this instance is worse than another, if it is. The JSON has this as a problem or as the
     /// reason of the state.
     #[serde(skip)]
-    pub shortcoming: Option<Shortcoming>,
+    pub unshared_fault: Option<UnsharedFault>,
     /// The JSON has these as problems.
     #[serde(skip)]
     pub failing_receivers: Vec<FailingReceiver>,

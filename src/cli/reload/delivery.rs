@@ -15,21 +15,21 @@ use crate::service::status::{InstanceStatus, StatusSnapshot};
 const ACTIVE_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The instances, as a reloaded one sees them.
-pub(super) struct Delivery(StatusSnapshot);
+pub(super) struct InstancesAfterReload(StatusSnapshot);
 
-impl Delivery {
-    /// Starts from the first `status` after the reload, and polls for a while if that shows an
-    /// active instance that it cannot name yet.
+impl InstancesAfterReload {
+    /// Starts from the first `status` after the reload, and polls for a while until the active
+    /// instance is known.
     pub(super) async fn observe(peer: &RelayPeer, status: StatusSnapshot) -> Self {
         let deadline = Instant::now() + ACTIVE_ENTRY_TIMEOUT;
-        let mut delivery = Self(status);
-        while delivery.may_learn_active_instance() && Instant::now() < deadline {
+        let mut instances = Self(status);
+        while instances.may_learn_active_instance() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             if let Ok((_, status)) = fetch_status(peer).await {
-                delivery = Self(status);
+                instances = Self(status);
             }
         }
-        delivery
+        instances
     }
 
     /// Returns the lines to print, which are none for a release that lists no instances.
@@ -134,12 +134,12 @@ mod tests {
     use super::*;
 
     /// Returns the view of a standby, beside the `active` instance if that is listed.
-    fn standby_beside(active: Option<InstanceStatus>) -> Delivery {
+    fn standby_beside(active: Option<InstanceStatus>) -> InstancesAfterReload {
         let mut status = StatusSnapshot::default();
         status.relay.state = State::Standby { holder: "pid 7".to_owned() };
         status.instances.push(InstanceStatus { is_this: true, ..InstanceStatus::default() });
         status.instances.extend(active);
-        Delivery(status)
+        InstancesAfterReload(status)
     }
 
     #[test]

@@ -179,7 +179,8 @@ impl Standby {
 }
 
 /// Measures for how long an instance that [must yield](InstanceChannel::must_yield) has seen the
-/// stream free. It counts checks, because the others cannot take over while the server hangs.
+/// stream free. It counts successful checks instead of time, so that a database outage does not use
+/// up the wait.
 #[derive(Debug, Default)]
 pub struct Yielding {
     free_checks: u32,

@@ -36,9 +36,9 @@ pub(super) enum ExtraRowKind {
 
 impl ExtraRowKind {
     /// The kinds whose rows are named after a set of shards.
-    pub(super) const OF_SET: [Self; 3] = [Self::IncompleteKeys, Self::Pauses, Self::Schedule];
+    pub(super) const PER_SET: [Self; 3] = [Self::IncompleteKeys, Self::Pauses, Self::Schedule];
     /// The kinds whose rows are named after one relay's slot.
-    pub(super) const OF_RELAY: [Self; 3] = [Self::Acknowledgement, Self::Instances, Self::Request];
+    pub(super) const PER_RELAY: [Self; 3] = [Self::Acknowledgement, Self::Instances, Self::Request];
 
     /// Returns the end of the row's name.
     pub(super) const fn suffix(self) -> &'static str {
@@ -68,13 +68,13 @@ pub(super) struct ExtraRow<T> {
 
 /// What an extra row contained when it was read or written.
 #[derive(Debug)]
-pub(super) struct ExtraRowVersion<T> {
+pub(super) struct ExtraRowSnapshot<T> {
     /// This is `None` if the row is missing or empty.
     json: Option<String>,
     content: PhantomData<fn() -> T>,
 }
 
-impl<T: ExtraRowContent> ExtraRowVersion<T> {
+impl<T: ExtraRowContent> ExtraRowSnapshot<T> {
     /// Wraps the value of [`ExtraRow::content_sql`].
     pub(super) fn new(json: Option<&str>) -> Self {
         Self { json: json.map(str::to_owned), content: PhantomData }
@@ -124,14 +124,14 @@ impl<T: ExtraRowContent> ExtraRow<T> {
         doing: &str,
         content: &T,
     ) -> Result<(), Failure> {
-        let json = ExtraRowVersion::of(Some(content))?.json;
+        let json = ExtraRowSnapshot::of(Some(content))?.json;
         let sql = format!("UPDATE pgoutbox.relay SET polled = $1 WHERE slot = {}", self.name_sql);
         session.query(doing, &sql, &[&json]).await.map(drop)
     }
 
     /// Returns a statement that writes the row if the SQL `condition` holds.
     pub(super) fn write_sql(&self, content: &T, condition: &str) -> Result<String, Failure> {
-        Ok(self.upsert_sql(&ExtraRowVersion::of(Some(content))?, condition))
+        Ok(self.upsert_sql(&ExtraRowSnapshot::of(Some(content))?, condition))
     }
 
     /// Writes the row if it is still at the version `expected`, and the SQL `condition` holds. A
@@ -141,11 +141,11 @@ impl<T: ExtraRowContent> ExtraRow<T> {
     pub(super) async fn replace(
         &self,
         session: &SqlSession,
-        expected: &ExtraRowVersion<T>,
+        expected: &ExtraRowSnapshot<T>,
         content: Option<&T>,
         condition: &str,
-    ) -> Result<Option<ExtraRowVersion<T>>, Failure> {
-        let new = ExtraRowVersion::of(content)?;
+    ) -> Result<Option<ExtraRowSnapshot<T>>, Failure> {
+        let new = ExtraRowSnapshot::of(content)?;
         let write = if expected.json.is_none() {
             format!("{} WHERE relay.polled IS NULL", self.upsert_sql(&new, condition))
         } else {
@@ -162,7 +162,7 @@ impl<T: ExtraRowContent> ExtraRow<T> {
         Ok(is_written.then_some(new))
     }
 
-    fn upsert_sql(&self, version: &ExtraRowVersion<T>, condition: &str) -> String {
+    fn upsert_sql(&self, version: &ExtraRowSnapshot<T>, condition: &str) -> String {
         let insert = self.insert_sql(&version.sql(), condition);
         format!(
             "{insert} ON CONFLICT (slot) DO UPDATE SET polled = excluded.polled, updated_at = now()"

@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::extra_row::{
-    BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion, NOW_MICROS_SQL,
+    BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL,
 };
 use super::parked::EpochHolder;
 use crate::postgres::client::{Settings, SqlSession, connect};
@@ -47,7 +47,7 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request is accepted only if at least this time is left to run it.
 const MIN_RUN_TIME: Duration = Duration::from_millis(1500);
 /// How long after `answer_by` the row stays reserved, so that the standby can read the answer.
-const COLLECTION_TIME: Duration = Duration::from_secs(1);
+const ANSWER_RETENTION: Duration = Duration::from_secs(1);
 /// How long the standby tries to empty the row before it returns the answer.
 const CLEAR_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -96,7 +96,7 @@ impl ForwardedRequest {
     fn occupies_row(&self, now: Timestamp) -> bool {
         match self.stage {
             RequestStage::Waiting(_) => now < self.accept_by,
-            _ => now < later(self.answer_by, COLLECTION_TIME),
+            _ => now < add_delay(self.answer_by, ANSWER_RETENTION),
         }
     }
 }
@@ -104,10 +104,10 @@ impl ForwardedRequest {
 /// The row, with the relay's epoch and the server's time at which it was read.
 #[derive(Debug)]
 pub(super) struct RequestReading {
-    pub(super) version: ExtraRowVersion<ForwardedRequest>,
+    pub(super) version: ExtraRowSnapshot<ForwardedRequest>,
     pub(super) epoch: i64,
     pub(super) now: Timestamp,
-    /// A time on this machine that is not later than `now`.
+    /// When the query was sent, by this machine's clock.
     pub(super) began: Instant,
 }
 
@@ -125,7 +125,7 @@ enum RequestOutcome {
     /// The request was not accepted in time, and never runs.
     Withdrawn,
     /// The active instance has stored `result` in this version of the row.
-    Ran { result: Result<ParkedAnswer, Failure>, version: ExtraRowVersion<ForwardedRequest> },
+    Ran { result: Result<ParkedAnswer, Failure>, version: ExtraRowSnapshot<ForwardedRequest> },
 }
 
 /// Forwards and serves the requests of one relay. Each takes a connection of its own, so that it
@@ -174,7 +174,7 @@ impl RequestForwarder {
     ) -> Result<Option<ParkedAnswer>, Failure> {
         let prepared =
             timeout_at(received_at + STORE_LIMIT, Box::pin(self.wait_for_free_row())).await;
-        let (session, free) = prepared
+        let (session, free_row) = prepared
             .map_err(|_| {
                 not_carried_out("another request is in progress, or the database is slow")
             })?
@@ -183,12 +183,15 @@ impl RequestForwarder {
         let time_left = (received_at + RUN_LIMIT).saturating_duration_since(Instant::now());
         let waiting = ForwardedRequest {
             id: format!("{:032x}", rand::random::<u128>()),
-            epoch: free.epoch,
-            accept_by: later(free.now, ACCEPT_TIMEOUT.min(time_left.saturating_sub(MIN_RUN_TIME))),
-            answer_by: later(free.now, time_left),
+            epoch: free_row.epoch,
+            accept_by: add_delay(
+                free_row.now,
+                ACCEPT_TIMEOUT.min(time_left.saturating_sub(MIN_RUN_TIME)),
+            ),
+            answer_by: add_delay(free_row.now, time_left),
             stage: RequestStage::Waiting(request.clone()),
         };
-        let exchange = Box::pin(self.store_and_await(&session, &free, &waiting));
+        let exchange = Box::pin(self.store_and_await(&session, &free_row, &waiting));
         let outcome = timeout_at(received_at + ANSWER_LIMIT, exchange)
             .await
             .map_err(|_| outcome_unknown("the active instance has not answered in time"))?
@@ -275,16 +278,17 @@ impl RequestForwarder {
         }
     }
 
-    /// Stores `waiting` in place of the `free` row, and waits until its outcome is certain. An
+    /// Stores `waiting` in place of `free_row`, and waits until its outcome is certain. An
     /// error means that the outcome is unknown.
     async fn store_and_await(
         &self,
         session: &SqlSession,
-        free: &RequestReading,
+        free_row: &RequestReading,
         waiting: &ForwardedRequest,
     ) -> Result<RequestOutcome, Failure> {
         let row = self.row();
-        let Some(stored) = row.replace(session, &free.version, Some(waiting), "true").await? else {
+        let Some(stored) = row.replace(session, &free_row.version, Some(waiting), "true").await?
+        else {
             return Ok(RequestOutcome::RowTaken);
         };
         sabotage::abort_if_active(Fault::DieAfterStoringRequest);
@@ -333,12 +337,12 @@ impl RequestForwarder {
         let began = Instant::now();
         let Columns { request, epoch, now_micros } =
             session.fetch_one(READING, BRIEF_LOCK_WAIT, &sql).await?;
-        let version = ExtraRowVersion::new(request.as_deref());
+        let version = ExtraRowSnapshot::new(request.as_deref());
         Ok(RequestReading { version, epoch, now: Timestamp::from_micros(now_micros), began })
     }
 }
 
-fn later(time: Timestamp, delay: Duration) -> Timestamp {
+fn add_delay(time: Timestamp, delay: Duration) -> Timestamp {
     time.plus_micros(i64::try_from(delay.as_micros()).unwrap_or(i64::MAX))
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::extra_row::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion};
+use super::extra_row::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
@@ -210,7 +210,7 @@ pub async fn database_id(session: &SqlSession) -> Result<String, Failure> {
 pub async fn read(session: &SqlSession, set_name: &str) -> Result<Vec<IncompleteEntry>, Failure> {
     let sql = format!("SELECT {}", ExtraRow::<Vec<IncompleteEntry>>::of(set_name).content_sql());
     let row = session.query_one(ERROR_CONTEXT, &sql, &[]).await?;
-    let parsed = ExtraRowVersion::<Vec<IncompleteEntry>>::new(row.get(0)).parse();
+    let parsed = ExtraRowSnapshot::<Vec<IncompleteEntry>>::new(row.get(0)).parse();
     let mut list =
         parsed.map_err(|error| Failure::definite(ERROR_CONTEXT).cause(error))?.unwrap_or_default();
     if list.is_empty() {

@@ -1,6 +1,8 @@
 //! Exchanges [entries](InstanceEntry) with the other instances of a relay, through the
 //! [extra row](super::extra_row) `<slot>/instances/state`, and notices forwarded requests.
 //!
+//! An *exchange* reads both rows, and then writes this instance's entry if necessary.
+//!
 //! The monitor lends its connection. An instance writes only if its entry has changed, and only if
 //! another instance could read it, so idle and lone relays write nothing. No exchange locks the
 //! relay's own row, and no failure reaches the session.
@@ -16,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::extra_row::{
-    BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion, NOW_MICROS_SQL,
+    BRIEF_LOCK_WAIT, ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL,
 };
 use super::forwarding::{RequestForwarder, RequestReading};
 use super::lease;
@@ -28,7 +30,7 @@ use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::control::RequestSender;
-use crate::relay::instances::{InstanceChannel, InstanceEntry, Presence};
+use crate::relay::instances::{InstanceChannel, InstanceEntry, StreamRole};
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time for which an exchange may delay its caller.
@@ -78,8 +80,8 @@ struct InstancesReading {
 }
 
 impl InstancesReading {
-    fn version(&self) -> ExtraRowVersion<StoredEntries> {
-        ExtraRowVersion::new(self.entries.as_deref())
+    fn version(&self) -> ExtraRowSnapshot<StoredEntries> {
+        ExtraRowSnapshot::new(self.entries.as_deref())
     }
 
     /// An unreadable row counts as empty, so the next write repairs it.
@@ -112,7 +114,7 @@ impl InstanceFollower {
         self.state.lock().is_enabled = true;
     }
 
-    /// Makes this instance speak, and accept requests, for the session of `holder`.
+    /// Records the session whose epoch marks this instance as active.
     pub fn start_session(&self, holder: EpochHolder) {
         self.enable();
         self.state.lock().holder = Some(holder);
@@ -120,7 +122,7 @@ impl InstanceFollower {
 
     /// Reads the other instances' entries, without writing anything.
     pub async fn refresh(&self, session: &SqlSession) {
-        self.attempt(async { self.read(session).await.map(drop) }).await;
+        self.run_with_timeout(async { self.read(session).await.map(drop) }).await;
     }
 
     pub fn next_exchange_at(&self) -> Instant {
@@ -139,14 +141,14 @@ impl InstanceFollower {
             self.serve_request(&reading, began, relay);
             self.write_own_entry(session, &reading).await.map(drop)
         };
-        self.attempt(exchange).await;
+        self.run_with_timeout(exchange).await;
         self.state.lock().next_exchange_at = Instant::now() + EXCHANGE_INTERVAL;
     }
 
     /// Removes this instance's entry, and releases a lease that was kept for a next session,
     /// because the process is about to exit.
     pub async fn leave(&self) {
-        self.channel.set_presence(Presence::Gone);
+        self.channel.set_role(StreamRole::Gone);
         let Some(forwarder) = &self.forwarder else { return };
         // Any other lease must expire, because a failed session may still have events in flight.
         let has_kept_lease = self.channel.has_kept_lease();
@@ -165,11 +167,11 @@ impl InstanceFollower {
             }
             Ok(())
         };
-        self.attempt(remove).await;
+        self.run_with_timeout(remove).await;
     }
 
     /// Runs `steps` for a limited time. A failure marks the roster as outdated.
-    async fn attempt(&self, steps: impl Future<Output = Result<(), Failure>>) {
+    async fn run_with_timeout(&self, steps: impl Future<Output = Result<(), Failure>>) {
         let outcome = timeout(EXCHANGE_TIMEOUT, Box::pin(steps)).await;
         let outcome = outcome.unwrap_or_else(|_| Err(Failure::transient("timed out")));
         if let Err(failure) = &outcome {
@@ -250,10 +252,10 @@ impl InstanceFollower {
 
     /// Returns this instance's entry, or `None` if nobody would read it.
     fn entry_to_store(&self, reading: &InstancesReading, has_others: bool) -> Option<Value> {
-        let is_needed = match self.channel.presence() {
-            Presence::Waiting | Presence::LacksBroker => has_others || reading.is_stream_held,
-            Presence::Idle | Presence::Active => has_others,
-            Presence::Gone => false,
+        let is_needed = match self.channel.role() {
+            StreamRole::Waiting | StreamRole::LacksBroker => has_others || reading.is_stream_held,
+            StreamRole::BetweenSessions | StreamRole::Active => has_others,
+            StreamRole::Gone => false,
         };
         if !is_needed {
             return None;
@@ -271,7 +273,7 @@ impl InstanceFollower {
     /// Returns the claim of this instance's session, if that is running and has `epoch`.
     fn current_holder(&self, epoch: i64) -> Option<EpochHolder> {
         let holder = self.state.lock().holder.clone()?;
-        (holder.epoch == epoch && self.channel.presence() == Presence::Active).then_some(holder)
+        (holder.epoch == epoch && self.channel.role() == StreamRole::Active).then_some(holder)
     }
 
     /// Spawns a task for the request in `reading`, if there is one for this instance. The query
@@ -279,7 +281,7 @@ impl InstanceFollower {
     /// request.
     fn serve_request(&self, reading: &InstancesReading, began: Instant, relay: &RequestSender) {
         let reading = RequestReading {
-            version: ExtraRowVersion::new(reading.request.as_deref()),
+            version: ExtraRowSnapshot::new(reading.request.as_deref()),
             epoch: reading.epoch,
             now: Timestamp::from_micros(reading.now_micros),
             began,

@@ -12,8 +12,8 @@ pub(super) fn is_orphan_sql(is_leaving: &str) -> String {
         Vec::from_iter(kinds.iter().map(|kind| format!("slot LIKE '%{}'", kind.suffix())))
             .join(" OR ")
     };
-    let belongs_to_set = is_any_of(&ExtraRowKind::OF_SET);
-    let belongs_to_relay = is_any_of(&ExtraRowKind::OF_RELAY);
+    let belongs_to_set = is_any_of(&ExtraRowKind::PER_SET);
+    let belongs_to_relay = is_any_of(&ExtraRowKind::PER_RELAY);
     // A shard stores its set name in the JSON of the column `resend`. For a relay without shards, the set name is its slot.
     format!(
         "CASE WHEN {belongs_to_set} THEN NOT EXISTS (

@@ -14,7 +14,7 @@ mod follower;
 use serde::{Deserialize, Serialize};
 
 pub use self::follower::PauseFollower;
-use super::extra_row::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowVersion, NOW_MICROS_SQL};
+use super::extra_row::{ExtraRow, ExtraRowContent, ExtraRowKind, ExtraRowSnapshot, NOW_MICROS_SQL};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -43,7 +43,7 @@ impl StoredPauses {
         let row = session.query_one(READING, &sql, &[]).await?;
         let now = Timestamp::from_micros(row.get(1));
 
-        let parsed = ExtraRowVersion::<Pauses>::new(row.get(0)).parse().map_err(|error| {
+        let parsed = ExtraRowSnapshot::<Pauses>::new(row.get(0)).parse().map_err(|error| {
             let name = &pause_row.name_sql;
             Failure::fixable(READING).cause(error).fix(format!(
                 "resume every sink: `UPDATE pgoutbox.relay SET polled = NULL WHERE slot = {name}`"
@@ -96,6 +96,6 @@ pub async fn acknowledged_revision(
         return Ok(None);
     };
     let epoch: i64 = row.get(0);
-    let latest = ExtraRowVersion::<Acknowledgement>::new(row.get(1)).parse().ok().flatten();
+    let latest = ExtraRowSnapshot::<Acknowledgement>::new(row.get(1)).parse().ok().flatten();
     Ok(latest.filter(|it| it.epoch == epoch).map(|it| it.revision))
 }

@@ -253,7 +253,7 @@ impl<'a> StateTransaction<'a> {
 
     /// Deletes the relay's rows without committing.
     pub async fn delete(&self) -> Result<(), Failure> {
-        let extra_rows = ExtraRowKind::OF_RELAY.map(|kind| format!("$1 || '{}'", kind.suffix()));
+        let extra_rows = ExtraRowKind::PER_RELAY.map(|kind| format!("$1 || '{}'", kind.suffix()));
         let sql = format!(
             "DELETE FROM pgoutbox.relay WHERE slot IN ($1, $1 || '/state', {})",
             extra_rows.join(", ")

@@ -28,11 +28,11 @@ pub struct InstanceEntry {
     pub is_active: bool,
     /// See [`Config::digest`](crate::config::Config::digest).
     pub config_digest: String,
-    /// See [`Standing::has_passed`](super::Standing::has_passed).
+    /// See [`SinkTestHistory::has_passed`](super::SinkTestHistory::has_passed).
     pub has_passed: bool,
     /// The digests of the faults that its sink test finds. It is `None` while it runs no tests.
     pub faults: Option<Vec<String>>,
-    /// Whether its verdict is [`Verdict::Worse`](super::Verdict::Worse).
+    /// Whether its fitness is [`Fitness::Worse`](super::Fitness::Worse).
     pub is_worse: bool,
     /// What only the active instance knows, such as the parked events. The service defines it.
     pub report: Option<Value>,

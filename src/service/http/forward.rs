@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::primitives::failure::Failure;
 use crate::relay::control::{ParkedAnswer, ParkedRequest, REQUEST_TIMEOUT};
-use crate::relay::instances::Presence;
+use crate::relay::instances::StreamRole;
 use crate::relay::report::state::State;
 use crate::service::status::Status;
 
@@ -21,10 +21,10 @@ pub(super) async fn send_to_active_instance(
     let received_at = Instant::now();
     let instances = &status.instances;
     if let Some(forwarder) = status.forwarder.clone() {
-        if instances.presence() == Presence::Waiting {
+        if instances.role() == StreamRole::Waiting {
             drop(timeout(ACTIVE_ENTRY_TIMEOUT, instances.wait_for_other_active()).await);
         }
-        if instances.presence() != Presence::Active && instances.roster().active().is_some() {
+        if instances.role() != StreamRole::Active && instances.roster().active().is_some() {
             // The task continues if the client disconnects, so that it frees the request's row.
             let task =
                 tokio::spawn(

@@ -290,8 +290,8 @@ fn refused_reload(reload: ReloadStatus) -> Option<Problem> {
 
 /// Reports an active instance that is worse than another. A standby gives that as its state.
 pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
-    let shortcoming = status.shortcoming.as_ref().filter(|_| status.is_active())?;
-    let better = &shortcoming.better_instance;
+    let unshared_fault = status.unshared_fault.as_ref().filter(|_| status.is_active())?;
+    let better = &unshared_fault.better_instance;
     let is_listed = status.instances.iter().any(|it| !it.is_this && it.name == *better);
     let fix = if is_listed {
         format!("stop this instance, so that `{better}` takes over")
@@ -299,8 +299,8 @@ pub(super) fn worse_instance(status: &StatusSnapshot) -> Option<Problem> {
         "correct this instance's configuration, or its access to that sink".to_owned()
     };
     let effect = "this instance delivers what it can, and is not ready for a rollout";
-    let problem = Problem::new(Kind::WorseInstance, Warning, shortcoming.describe(), effect);
-    Some(Problem { subject: Some(shortcoming.fault.sink.clone()), fix, ..problem })
+    let problem = Problem::new(Kind::WorseInstance, Warning, unshared_fault.describe(), effect);
+    Some(Problem { subject: Some(unshared_fault.fault.sink.clone()), fix, ..problem })
 }
 
 pub(super) fn failing_receiver(receiver: &FailingReceiver) -> Problem {

@@ -5,10 +5,10 @@
 //! or, while no active one has a result, the standbys that have passed.
 //!
 //! ```text
-//!  Untested ── fault ──▶ Doubtful ── a reference lacks it ──▶ Worse
+//!  Untested ─ fault ─▶ NotYetCompared ─ a reference lacks it ▶ Worse
 //!     │                     │                                  │ ▲
-//!     │ passes, or          │ passes, is shared,       passes, │ │ a reference lacks a
-//!     │ takes over          │ or takes over       or is shared │ │ fault throughout a test
+//!     │ passes, or          │ passes, is shared,       passes, │ │ a reference lacks it both
+//!     │ takes over          │ or takes over       or is shared │ │ before and after a test
 //!     ▼                     ▼                                  ▼ │
 //!     └──────────────────────────── Fit ─────────────────────────┘
 //! ```
@@ -17,10 +17,10 @@ use super::roster::InstanceEntry;
 
 /// The results of this process's sink tests, and what follows from them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct SinkTestHistory {
     /// Whether a test has ever found no fault. Any later fault then counts as an outage.
     pub has_passed: bool,
-    pub verdict: Verdict,
+    pub fitness: Fitness,
     has_run_session: bool,
     /// The result of the latest test. It is `None` while no tests run, because the others must not
     /// compare themselves with an old result.
@@ -28,14 +28,14 @@ pub struct Standing {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Fitness {
     #[default]
     Untested,
     /// No other instance is known to deliver better.
     Fit,
     /// The instance has this fault, and no reference has been tested yet.
-    Doubtful(TestedFault),
-    Worse(Shortcoming),
+    NotYetCompared(TestedFault),
+    Worse(UnsharedFault),
 }
 
 /// A fault that a sink test has found.
@@ -50,62 +50,64 @@ pub struct TestedFault {
 
 /// A fault that this instance has, and a reference lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shortcoming {
+pub struct UnsharedFault {
     pub fault: TestedFault,
     /// The name of that reference.
     pub better_instance: String,
 }
 
-impl Shortcoming {
+impl UnsharedFault {
     pub fn describe(&self) -> String {
         format!("sink `{}` fails here, but not on `{}`", self.fault.sink, self.better_instance)
     }
 }
 
-impl Standing {
-    /// Whether this instance should test its sinks, for its own verdict or as a reference.
+impl SinkTestHistory {
+    /// Whether this instance should test its sinks, for its own fitness or as a reference.
     /// `is_waiting` says that another process holds the stream, even if that has no entry.
     pub(in crate::relay) fn needs_test(&self, others: &[InstanceEntry], is_waiting: bool) -> bool {
-        let is_suspect = matches!(self.verdict, Verdict::Doubtful(_) | Verdict::Worse(_));
-        let needs_verdict = !self.has_passed && (is_waiting || is_suspect || !others.is_empty());
+        let is_suspect = matches!(self.fitness, Fitness::NotYetCompared(_) | Fitness::Worse(_));
+        let needs_own_result = !self.has_passed && (is_waiting || is_suspect || !others.is_empty());
         let needs_reference = |other: &InstanceEntry| {
             !other.has_passed && other.faults.as_ref().is_some_and(|faults| !faults.is_empty())
         };
-        needs_verdict || others.iter().any(needs_reference)
+        needs_own_result || others.iter().any(needs_reference)
     }
 
-    /// Records the result of a test. `before` and `after` are the other instances at its start and
+    /// Records the result of a test. The other instances are given as they were at its start and
     /// at its end.
     pub(in crate::relay) fn record_test(
         &mut self,
         faults: Vec<TestedFault>,
-        before: &[InstanceEntry],
-        after: &[InstanceEntry],
+        others_before: &[InstanceEntry],
+        others_after: &[InstanceEntry],
     ) {
         self.has_passed = self.has_passed || faults.is_empty();
-        match (faults.first(), &self.verdict) {
-            _ if self.has_passed => self.verdict = Verdict::Fit,
-            (Some(fault), Verdict::Untested | Verdict::Doubtful(_)) => {
-                self.verdict = Verdict::Doubtful(fault.clone());
+        match (faults.first(), &self.fitness) {
+            _ if self.has_passed => self.fitness = Fitness::Fit,
+            (Some(fault), Fitness::Untested | Fitness::NotYetCompared(_)) => {
+                self.fitness = Fitness::NotYetCompared(fault.clone());
             }
             // When an outage ends, a reference may notice first. So a fit instance becomes worse
             // only if its fault persists in a test that began after that.
-            (_, Verdict::Fit) if matches!(compare(&faults, before), Some(Verdict::Worse(_))) => {
-                self.verdict = compare(&faults, after).unwrap_or(Verdict::Fit);
+            (_, Fitness::Fit)
+                if matches!(compare(&faults, others_before), Some(Fitness::Worse(_))) =>
+            {
+                self.fitness = compare(&faults, others_after).unwrap_or(Fitness::Fit);
             }
             _ => {}
         }
         self.faults = Some(faults);
-        self.reconsider(after);
+        self.reconsider(others_after);
     }
 
-    /// Revises a doubtful or worse verdict. It stands while no reference has been tested.
+    /// Compares an instance that is not fit again. Nothing changes while no reference is tested.
     pub(in crate::relay) fn reconsider(&mut self, others: &[InstanceEntry]) {
-        if self.verdict != Verdict::Fit
+        if self.fitness != Fitness::Fit
             && let Some(faults) = &self.faults
-            && let Some(verdict) = compare(faults, others)
+            && let Some(fitness) = compare(faults, others)
         {
-            self.verdict = verdict;
+            self.fitness = fitness;
         }
     }
 
@@ -116,27 +118,27 @@ impl Standing {
     /// Records that this instance has taken the stream. Without evidence, it is presumed fit.
     pub(in crate::relay) fn record_session(&mut self) {
         self.has_run_session = true;
-        if !matches!(self.verdict, Verdict::Worse(_)) {
-            self.verdict = Verdict::Fit;
+        if !matches!(self.fitness, Fitness::Worse(_)) {
+            self.fitness = Fitness::Fit;
         }
     }
 
     /// Whether this instance is fit although it has faults.
     pub(in crate::relay) fn shares_outage(&self) -> bool {
-        self.verdict == Verdict::Fit && self.faults.as_ref().is_some_and(|it| !it.is_empty())
+        self.fitness == Fitness::Fit && self.faults.as_ref().is_some_and(|it| !it.is_empty())
     }
 
     /// See [`InstanceChannel::must_yield`](super::InstanceChannel::must_yield).
     pub(super) fn must_yield(&self, config_digest: &str, others: &[InstanceEntry]) -> bool {
-        match self.verdict {
-            Verdict::Fit => false,
-            // A relay that restarts after a crash must not wait for its own predecessor, so only a
-            // change of the configuration raises suspicion.
-            Verdict::Untested | Verdict::Doubtful(_) => {
+        match self.fitness {
+            Fitness::Fit => false,
+            // A relay that restarts after a crash must not wait for its own predecessor, so it
+            // yields only to an instance with another configuration.
+            Fitness::Untested | Fitness::NotYetCompared(_) => {
                 others.iter().any(|other| other.config_digest != config_digest)
             }
-            // An instance that was left to deliver alone reconnects without delay.
-            Verdict::Worse(_) => !self.has_run_session || !others.is_empty(),
+            // It does not wait if it has delivered before and no other instance is listed.
+            Fitness::Worse(_) => !self.has_run_session || !others.is_empty(),
         }
     }
 
@@ -147,21 +149,21 @@ impl Standing {
 }
 
 /// Returns `Fit` or `Worse` for an instance with `faults`, or `None` if no reference is tested.
-fn compare(faults: &[TestedFault], others: &[InstanceEntry]) -> Option<Verdict> {
+fn compare(faults: &[TestedFault], others: &[InstanceEntry]) -> Option<Fitness> {
     // The active instance is preferred, because a standby's result may be left from a crash.
     let has_active_result = others.iter().any(|other| other.is_active && other.faults.is_some());
     let is_reference =
         |other: &InstanceEntry| if has_active_result { other.is_active } else { other.has_passed };
-    let mut verdict = None;
+    let mut fitness = None;
     for reference in others.iter().filter(|other| is_reference(other)) {
         let Some(shared) = &reference.faults else { continue };
         if let Some(fault) = faults.iter().find(|fault| !shared.contains(&fault.digest)) {
             let better_instance = reference.name.clone();
-            return Some(Verdict::Worse(Shortcoming { fault: fault.clone(), better_instance }));
+            return Some(Fitness::Worse(UnsharedFault { fault: fault.clone(), better_instance }));
         }
-        verdict = Some(Verdict::Fit);
+        fitness = Some(Fitness::Fit);
     }
-    verdict
+    fitness
 }
 
 #[cfg(test)]
@@ -184,42 +186,42 @@ mod tests {
         }]
     }
 
-    fn tested_alone(digest: &str) -> Standing {
-        let mut standing = Standing::default();
-        standing.record_test(faults(digest), &[], &[]);
-        standing
+    fn tested_alone(digest: &str) -> SinkTestHistory {
+        let mut history = SinkTestHistory::default();
+        history.record_test(faults(digest), &[], &[]);
+        history
     }
 
     #[test]
     fn a_fault_that_the_active_instance_lacks_makes_an_instance_worse_until_it_passes() {
-        let mut standing = tested_alone("typo");
-        standing.reconsider(&active_with(&["outage"]));
-        standing.reconsider(&[]);
-        assert!(standing.must_yield(CONFIG, &[]));
+        let mut history = tested_alone("typo");
+        history.reconsider(&active_with(&["outage"]));
+        history.reconsider(&[]);
+        assert!(history.must_yield(CONFIG, &[]));
 
-        standing.record_session();
-        assert!(matches!(standing.verdict, Verdict::Worse(_)));
-        assert!(!standing.must_yield(CONFIG, &[]));
+        history.record_session();
+        assert!(matches!(history.fitness, Fitness::Worse(_)));
+        assert!(!history.must_yield(CONFIG, &[]));
 
-        standing.record_test(Vec::new(), &[], &[]);
-        assert_eq!(standing.verdict, Verdict::Fit);
-        assert!(!standing.needs_test(&active_with(&[]), /* is_waiting */ true));
+        history.record_test(Vec::new(), &[], &[]);
+        assert_eq!(history.fitness, Fitness::Fit);
+        assert!(!history.needs_test(&active_with(&[]), /* is_waiting */ true));
     }
 
     #[test]
     fn the_end_of_a_shared_outage_makes_no_instance_worse() {
         let [outage, healthy] = [active_with(&["outage"]), active_with(&[])];
-        let mut standing = tested_alone("outage");
-        standing.reconsider(&outage);
-        assert!(standing.shares_outage());
+        let mut history = tested_alone("outage");
+        history.reconsider(&outage);
+        assert!(history.shares_outage());
 
-        standing.reconsider(&healthy);
-        standing.record_test(faults("outage"), &outage, &healthy);
-        assert_eq!(standing.verdict, Verdict::Fit);
+        history.reconsider(&healthy);
+        history.record_test(faults("outage"), &outage, &healthy);
+        assert_eq!(history.fitness, Fitness::Fit);
 
         // This fault has outlasted the outage.
-        standing.record_test(faults("outage"), &healthy, &healthy);
-        assert!(matches!(standing.verdict, Verdict::Worse(_)));
+        history.record_test(faults("outage"), &healthy, &healthy);
+        assert!(matches!(history.fitness, Fitness::Worse(_)));
     }
 
     #[test]
@@ -230,20 +232,20 @@ mod tests {
             ..InstanceEntry::default()
         };
         let mut others = vec![crashed];
-        let mut standing = tested_alone("outage");
-        standing.reconsider(&others);
-        assert!(matches!(standing.verdict, Verdict::Worse(_)));
+        let mut history = tested_alone("outage");
+        history.reconsider(&others);
+        assert!(matches!(history.fitness, Fitness::Worse(_)));
 
         others.extend(active_with(&["outage"]));
-        standing.reconsider(&others);
-        assert!(standing.shares_outage());
+        history.reconsider(&others);
+        assert!(history.shares_outage());
     }
 
     #[test]
     fn an_uncompared_instance_yields_only_to_another_configuration() {
-        let standing = tested_alone("outage");
-        assert!(!standing.must_yield(CONFIG, &[]));
-        assert!(!standing.must_yield(CONFIG, &active_with(&[])));
-        assert!(standing.must_yield("changed", &active_with(&[])));
+        let history = tested_alone("outage");
+        assert!(!history.must_yield(CONFIG, &[]));
+        assert!(!history.must_yield(CONFIG, &active_with(&[])));
+        assert!(history.must_yield("changed", &active_with(&[])));
     }
 }
