@@ -5,7 +5,7 @@
 //! or, while no active one has a result, the standbys that have passed.
 //!
 //! ```text
-//!  Untested ─ fault ─▶ NotYetCompared ─ a reference lacks it ▶ Worse
+//!  Untested ─ fault ─▶ NotYetCompared ─ is not shared ──────▶ Worse
 //!     │                     │                                  │ ▲
 //!     │ passes, or          │ passes, is shared,       passes, │ │ a reference lacks it both
 //!     │ takes over          │ or takes over       or is shared │ │ before and after a test
