@@ -125,7 +125,7 @@ impl InstanceChannel {
     /// See [`Roster::update`].
     pub fn update_roster(&self, epoch: i64, is_stream_held: bool, entries: Vec<InstanceEntry>) {
         modify(&self.roster, |roster| {
-            roster.update(epoch, is_stream_held, entries, Instant::now())
+            roster.update(epoch, is_stream_held, entries, Instant::now());
         });
     }
 
