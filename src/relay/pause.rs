@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The backend stores the pauses and decides when they expire. The relay sends nothing to a paused sink, but lets the events in
-//! flight finish. Once none is left, the sink is *drained*.
+//! flight finish.
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -63,7 +63,7 @@ impl Pause {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Pauses {
-    /// Rises with each `pause` and `resume`, so that the command can wait until the relay has applied its change.
+    /// Increases with each `pause` and `resume`, so that the command can wait until the relay has applied its change.
     pub revision: u64,
     pub pauses: Vec<Pause>,
 }
@@ -79,7 +79,7 @@ impl Pauses {
         self.pauses.retain(|pause| pause.until.is_none_or(|until| now < until));
     }
 
-    /// Lists those of `sinks` that are paused, under their current names. The core fills in `is_drained`, `in_doubt` and `events`.
+    /// Lists those of `sinks` that are paused, under their current names. The caller fills in `is_drained`, `in_doubt` and `events`.
     pub fn paused_sinks(&self, sinks: &[(String, SinkConfig)]) -> Vec<PausedSink> {
         let mut paused = Vec::new();
         for (name, _) in sinks {

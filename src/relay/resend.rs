@@ -1,7 +1,7 @@
 //! Defines the contract between the core and a backend's *resender*, which finds delivered events and has the core send
 //! them again. The resender gives [`ResendOrder`]s, and receives [`ResendReport`]s. Keys are hashes of ordering keys.
 //!
-//! 1. The resender has the core *watch* some keys. Their *live* events, which come from the source, are delivered as
+//! 1. The resender has the core *watch* some keys. Their [live](super::core) events are delivered as
 //!    usual, but also *noted*: the core keeps their IDs.
 //! 2. It submits the keys' old events in pages, and gets an outcome for each. A failure *pauses* the key: the core
 //!    withholds its later resent events until the resender resumes it.

@@ -1,5 +1,4 @@
-//! Tests this instance's sinks in the background whenever its [`SinkTestHistory`] needs that. A
-//! lone relay runs no test.
+//! Tests this instance's sinks in the background whenever its [`SinkTestHistory`] needs that. A relay without other instances runs no test.
 
 use std::convert::Infallible;
 use std::time::Duration;

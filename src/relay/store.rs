@@ -4,8 +4,8 @@
 //! [`StoreJob::Park`] and [`StoreJob::Remove`] until their outcome is certain. Once another process has opened the stream,
 //! every write is answered with [`StoreAnswer::Fenced`].
 //!
-//! The parked events of one ordering key and sink form a *queue*. The routes may have changed since an event was parked,
-//! so before each session the store assigns its events to queues again, with a [`Rerouter`](super::parked::Rerouter).
+//! The routes may have changed since an event was parked,
+//! so before each session the store assigns its events to [queues](super::parked) again, with a [`Rerouter`](super::parked::Rerouter).
 //!
 //! A failover could lose a recent write to the store, so the relay must not confirm the events of a write until it is
 //! *durable*: it survives any failover that the stream survives. A write's *barrier* is a position of the source, and the

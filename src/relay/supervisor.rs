@@ -5,8 +5,7 @@
 //! keeps retrying and resumes automatically once the cause is fixed. [`Options::awaits_recovery`]
 //! makes an exception for a lost slot.
 //!
-//! The *pipeline* is the state that outlives a session, such as the sinks (in its field `dispatch`), the router and the
-//! window. A *setback* is a failure that is likely to recur at the same position of the stream. Reconnecting does not prove
+//! The [`Pipeline`] outlives each session, and has the sinks in its field `dispatch`. A *setback* is a failure that is likely to recur at the same position of the stream. Reconnecting does not prove
 //! that it is fixed, so the relay keeps reporting that it is halted until a stream gets past that position.
 //!
 //! - `startup` checks the backend, starts the sinks and builds the pipeline.

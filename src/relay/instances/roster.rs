@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
 
-/// How long a standby's entry outlasts its epoch, so that a living one has time to renew it.
+/// How long a standby's entry outlasts its epoch, so that a running standby has time to renew it.
 const RENEWAL_GRACE: Duration = Duration::from_secs(5);
 
 /// One instance, as it describes itself. Entries are stored, and other versions read them.
@@ -16,8 +16,8 @@ pub struct InstanceEntry {
     /// Identifies the process. The entry is stored under this key.
     #[serde(skip)]
     pub process: String,
-    /// The epoch of the latest session that the instance had seen. There is no heartbeat, so that
-    /// idle instances write nothing. Instead, the living ones renew their entries for each session.
+    /// The fencing epoch of the latest session that the instance had seen. There is no heartbeat, so that
+    /// idle instances write nothing. Instead, the running instances renew their entries for each session.
     pub epoch: i64,
     /// The name for operators, such as `pid 7 on web-1`.
     pub name: String,

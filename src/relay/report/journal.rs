@@ -1,4 +1,4 @@
-//! Keeps the recent history that the web UI shows: a sample of the latest events, the activity log, the traffic of each
+//! Keeps the *journal*, the recent history in memory that the web UI shows: a sample of the latest events, the activity log, the traffic of each
 //! destination, and the statistics of the last hour. The relay's parts write to it, and all of it has a bounded size.
 //!
 //! Events are sampled against a *quota*, which is refilled a little every second, and further whenever the UI polls.

@@ -1,7 +1,7 @@
 //! Publishes the relay's status on a watch channel, for the HTTP endpoint, the metrics and the alerts.
 //!
 //! The supervisor and the driver make every change through [`Publisher::update`], which also records changes of state in
-//! the log and in the *journal*, the web UI's history. Gauges are computed from the status only when they are read.
+//! the log and in the [journal](super::journal). Gauges are computed from the status only when they are read.
 
 use tokio::sync::watch;
 use tracing::info;

@@ -4,12 +4,12 @@
 //! a requested stop. The core reduces them to one [`State`]. The relay publishes it in a
 //! [`RelayStatus`], on a watch channel, for the HTTP endpoint, the slot's monitor and the alerts.
 //!
-//! An *obstacle* is a destination that rejects events for one reason. With the route setting `refused: halt`, a rejected
+//! With the route setting `refused: halt`, a rejected
 //! event stays unsettled instead of being parked, and so holds back the confirmed position.
 //!
 //! - `budget` describes the effect of `wal_budget`, the slot lag above which waiting events are parked to free the WAL.
 //! - `failure` identifies the failures, which several parts of the status can share.
-//! - `parked` describes the held and parked events and their obstacles.
+//! - `parked` describes the held and parked events and their [obstacles](ObstacleStatus).
 
 mod budget;
 mod failure;

@@ -98,7 +98,7 @@ impl<B: Backend> Relay<B> {
         Ok(())
     }
 
-    /// Builds the *pipeline*: the sinks and the other state that outlives a session. The supervisor retries after an error.
+    /// Builds the [`Pipeline`], which includes the sinks. The supervisor retries after an error.
     pub(super) async fn start_pipeline(&mut self) -> Result<Pipeline, Failure> {
         // The backend comes first, so that a relay that cannot run connects to no broker.
         let preflight = self.backend.preflight(&self.config).await;

@@ -1,7 +1,6 @@
 //! Keeps a sample of the latest events and their outcomes, which the journal provides to the web UI.
-//! The *journal* is the relay's in-memory record of its recent activity.
 //!
-//! A sample accepts events only while it has *quota*, which the journal refills. That keeps sampling cheap at any rate.
+//! A sample accepts events only while it has [quota](super). That keeps sampling cheap at any rate.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,6 +1,6 @@
-//! Tests that the journal, which holds the web UI's recent history, stays bounded and keeps the newest entries.
+//! Tests that the journal stays bounded and keeps the newest entries.
 //!
-//! The journal samples events only while it has quota, which each poll of the UI refills. Its entries have sequence
+//! The journal's entries have sequence
 //! numbers, and asking for those after 0 returns all of them.
 
 use std::sync::Arc;

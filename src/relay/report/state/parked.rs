@@ -1,5 +1,5 @@
 //! Describes the held and parked events in the relay's status, and words the messages about them for `status` and the
-//! alerts. Here, *the table* is `pgoutbox.parked`, and an *obstacle* is a destination that rejects events for one reason.
+//! alerts. Here, *the table* is `pgoutbox.parked`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub struct ParkedStatus {
     pub more_obstacles: u64,
 }
 
-/// A destination that rejects events for one reason.
+/// An *obstacle*: a destination for which events wait, together with one reason, such as a rejection or a pause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ObstacleStatus {
