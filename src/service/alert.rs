@@ -4,7 +4,7 @@
 //!  status, slot report, metrics ─▶ readings ─▶ rules ─▶ latest alerts ─▶ one task per receiver
 //! ```
 //!
-//! Every second, one task takes the *readings*, a snapshot of the values that rules compare with their thresholds. It
+//! One task periodically takes the [`Readings`]. It
 //! evaluates the rules, which use no clock or I/O, and publishes the latest state of each alert on a watch channel.
 //! Each *receiver*, an Alertmanager or a webhook, has its own task, so an unavailable receiver delays nothing else.
 //!

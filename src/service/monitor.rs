@@ -1,4 +1,4 @@
-//! Starts the backend's monitor, a task that periodically samples the lag of the source for the status and the alerts.
+//! Starts the backend's [monitor](super), which reports to the status and the alerts.
 //! The service runs it beside the relay, so that it also reports while the relay is a standby or is halted.
 
 use tokio::sync::watch;

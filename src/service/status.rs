@@ -1,5 +1,5 @@
 //! Assembles the status, metrics and alert states of a relay for the HTTP endpoint and the alerts. The inputs come from the
-//! relay itself and from the *monitor*, a separate task that periodically samples the slot and the database.
+//! relay itself and from the [monitor](super).
 //!
 //! Ages are computed for each request, because they must keep growing while a stuck relay reports nothing new.
 //!

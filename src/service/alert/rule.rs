@@ -1,5 +1,4 @@
-//! Implements the state machine of one alerting rule, and builds its alerts. The alert task evaluates each rule every
-//! second with new *readings*, a snapshot of the relay's metrics.
+//! Implements the state machine of one alerting rule, and builds its alerts.
 //!
 //! | From | To | When the rule's metric |
 //! |---|---|---|
@@ -11,8 +10,6 @@
 //! The rule's `bound` says whether *past* means above or below.
 //! Between the two thresholds, an alert neither fires nor is resolved, so it does not flap when the metric hovers
 //! around one of them. An unknown metric keeps an alert firing.
-//!
-//! A [`Moment`] is a point in time on two clocks: its monotonic `instant` measures durations, and its wall-clock `time` is for display.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

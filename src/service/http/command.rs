@@ -14,7 +14,7 @@ const STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// Runs `command` on a thread of its own, and abandons it after `time_limit` or when the caller stops waiting.
 ///
-/// A command can compute for seconds, for example to route the events of a resend. On the relay's two worker threads, that
+/// A command can compute for seconds, for example to route the events of a resend. On the relay's few worker threads, that
 /// would delay the health probes and the background tasks that delivery depends on.
 pub(super) async fn run_command<T, F>(
     time_limit: Duration,

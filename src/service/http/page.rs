@@ -3,9 +3,6 @@
 //! The data names events and their keys, so access is restricted. If `http.token` is configured, a request needs that
 //! token. Otherwise, its `Host` must be an IP address or an unqualified name, which public DNS cannot point at this
 //! machine. With any other name, another site could read the data through a visitor's browser (DNS rebinding).
-//!
-//! The *journal* is the relay's in-memory history. The *monitor* is the task that samples the database. An *obstacle* is
-//! a destination that rejects events for one reason.
 
 use std::net::IpAddr;
 

@@ -40,8 +40,7 @@ pub(super) struct ResendBody {
     since: Option<String>,
     until: Option<String>,
     all: bool,
-    /// Whether to resend only the selected events (`--only`), without the later events of their
-    /// keys.
+    /// Whether to resend only the selected events, as `--only` does. By default, the later events of their keys are resent too, so that each key's newest event arrives last.
     only: bool,
     rate: Option<NonZeroU32>,
     dry_run: bool,

@@ -1,6 +1,6 @@
-//! Samples the relay's status once a second, for as long as the HTTP endpoint runs.
+//! Samples the relay's status periodically, for as long as the HTTP endpoint runs.
 //!
-//! Each sample adds an [`HourPoint`] to the *journal*, the relay's in-memory history, from which the web UI draws its
+//! Each sample adds an [`HourPoint`] to the journal, from which the web UI draws its
 //! charts of the last hour. The last two statuses are also kept, so that the web UI can show rates.
 
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Totals {
             return None;
         }
 
-        // `monitor` is the latest report of the task that queries the database for the slot's statistics.
+        // The slot's statistics come from the monitor's latest report.
         let slot = snapshot.monitor.slot.as_ref();
         Some(HourPoint {
             at,

@@ -1,8 +1,7 @@
 //! Handles `GET /trace?id=…` and `GET /trace?key=…`. Like `pgoutbox trace`, they report what happened to an event, or to
 //! the events of a key. The optional parameter `table` limits the search to one outbox table.
 //!
-//! The response names events, so a request needs the HTTP token if one is configured, and otherwise a `Host` header with an IP
-//! address or an unqualified name. `page::authorize` checks that, as it does for the web UI.
+//! The response names events, so a request must pass `page::authorize`, like one for the web UI's data.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Builds the one list of what needs attention in a relay. `pgoutbox status` and the web UI render
-//! this list, and alerts are worded from its [`Problem`]s.
+//! Builds the one list of what needs attention in a relay. `pgoutbox status` and the web UI are the *views* that render this list, and alerts are worded from its [`Problem`]s.
 //!
 //! Each failure belongs to exactly one entry, which states its error and its fix. Any other part
 //! of the status that has [the same failure](ReportedFailure::is_same_as) becomes a consequence of
@@ -23,10 +22,10 @@ use crate::relay::report::state::{
 };
 use crate::routing::Destination;
 
-/// How many gaps the list has. The views count the others.
+/// The maximum number of gaps in the list. Any further gaps are only counted.
 pub const MAX_LISTED_GAPS: usize = 5;
 
-/// How many causes of parked events the list has. The views count the others.
+/// The maximum number of obstacles in the list. Any further obstacles are only counted.
 pub(super) const MAX_LISTED_OBSTACLES: usize = 5;
 
 /// One thing that needs attention.
@@ -46,7 +45,7 @@ pub struct Attention {
     pub alerts: Vec<String>,
     pub runbook: Option<String>,
     pub consequences: Vec<Consequence>,
-    /// The name of the active instance, if the entry comes from that and not from this one.
+    /// The name of the active instance, if the entry comes from its report. It is `None` for this instance's own entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
     /// The failures that belong to this entry.

@@ -1,6 +1,6 @@
 //! Composes the text of a firing alert from two parts. The *symptom* describes the metric's value, such as a growing lag,
 //! and comes from the [`MetricDefinition`]. The *cause*, such as an unreachable broker, and its fix come from the
-//! [`Diagnosis`] of the relay's current problems. Both use [`Readings`], a snapshot of the relay and its slot.
+//! [`Diagnosis`] of the relay's current problems.
 
 use super::figures::MetricDefinition;
 use super::problem::{Diagnosis, Problem, ProblemKind};

@@ -1,9 +1,16 @@
 //! Defines the metrics that alert rules can check. Each has one [`MetricDefinition`], which supplies the value for its
 //! Prometheus gauge and for the rules, the text of its alerts, and their possible causes. All of these are computed from
-//! [`Readings`], a snapshot of the relay's status and of the latest sample of its database.
+//! [`Readings`].
+//!
+//! The definitions in the submodules share the following:
+//!
+//! - A value of `None` means unknown, and neither fires nor resolves an alert. [`one_if`] converts a condition to 1 or 0.
+//! - [`Readings::sample`] is the monitor's latest report, unless that is missing or outdated.
+//! - [`measured_value`] gives the rules the value unchanged.
+//! - [`no_symptom`] is for an alert that its cause describes fully, and [`explain_delay`] adds the oldest unsettled event to a headline.
+//! - `Relation::new` takes an alert's possible causes and its effect. Constants such as [`Relation::DELAY`] are the relations that several metrics share, and [`LatentCauses`] says where to look if none of those causes is present.
 
-// Relates an alert to the problems that can cause it. Its `LatentCauses` are conditions, such as an open transaction, that are too common
-// to count as problems. An alert names them only if no other cause is present.
+// Relates an alert to the problems that can cause it.
 mod relation;
 // The next three modules define the metrics of the relay itself, of its replication slot, and of the outbox and schedule tables.
 mod relay;

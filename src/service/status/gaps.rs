@@ -1,6 +1,6 @@
 //! Ranks, counts and describes gaps for `pgoutbox status`, the web UI, the gauges and the alerts.
 //!
-//! The gaps come from the *monitor*, the task that samples the database. A gap has a `fix` only if it needs an operator,
+//! The gaps come from the monitor. A gap has a `fix` only if it needs an operator,
 //! and one without a `table` concerns the slot as a whole.
 
 use std::cmp::Reverse;

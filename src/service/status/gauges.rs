@@ -1,8 +1,7 @@
-//! Builds the gauges of `/metrics` from the relay's status and from the report of the *monitor*, the task that samples
-//! the database. The gauges are created for each scrape, so ages are current. A value of `None` means unknown, and its
+//! Builds the gauges of `/metrics` from the relay's status and from the report of the monitor. The gauges are created for each scrape, so ages are current. A value of `None` means unknown, and its
 //! gauge is then omitted from the response.
 //!
-//! An *alert metric* is a value that alert rules can check. Its [`MetricDefinition`] computes it for both the rules and the gauge.
+//! The gauge of an alert metric takes its value from the same [`MetricDefinition`] as the rules.
 //! `one_if` converts a condition to a known value of 1 or 0. In a report, `looked_at` is the time of the last successful sample.
 
 use prometheus::{Error, GaugeVec, Opts};

@@ -82,7 +82,7 @@ pub struct ActiveStatus {
     pub state: String,
     pub parked: ParkedStatus,
     pub paused: Vec<PausedSink>,
-    /// Its problems, the worst first, and then the causes of its parked events.
+    /// The active instance's problems, the worst first, and then the causes of its parked events.
     pub attention: Vec<Attention>,
 }
 

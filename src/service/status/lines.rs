@@ -1,6 +1,6 @@
 //! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without any I/O.
 //!
-//! Each line has a label, a text and a *tone*, which is the severity that determines its color.
+//! Each line has a label, a text and a [`Tone`].
 //! [What needs attention](Attention) is printed near the top. Later lines do not repeat the
 //! errors and fixes that those entries state.
 //!

@@ -1,7 +1,5 @@
 //! Separates what an operator's pause explains from the rest of a relay's status, so that alert rules can ignore it.
 //! The rules about WAL, disk space, the parking limits and halts must not use this module, because a pause does not make them harmless.
-//!
-//! An *obstacle* is a destination for which events wait, together with the reason, such as a rejection or a pause.
 
 use crate::relay::pause::{PAUSED_CODE, PausedSink};
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus};

@@ -1,6 +1,6 @@
 //! Defines [`Readings`], the snapshot from which alert metrics and gauges are computed.
 //!
-//! It combines the relay's status with the report of the *monitor*, the task that samples the database. The task that
+//! It combines the relay's status with the report of the monitor. The task that
 //! evaluates the alerts also keeps a [`History`], for the values that need a comparison with earlier snapshots.
 
 use std::collections::VecDeque;

@@ -1,7 +1,6 @@
 //! Describes how an alert relates to the problems that can cause it. Each alert metric has one [`Relation`].
 //!
-//! A *problem* is an entry in the ranked list that `pgoutbox status` shows, such as an unreachable sink. The module
-//! `problem::diagnosis` matches a relation against the current problems, to name the cause of a firing alert.
+//! The causes are kinds of [`Problem`](crate::service::status::Problem), such as an unreachable sink.
 
 use crate::service::status::ProblemKind as Kind;
 

@@ -1,20 +1,6 @@
 //! Defines the alert metrics of the relay itself: its window, parked events, sinks, shards, pauses and reloads.
 //!
-//! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
-//! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
-//! that can cause it, and its effect on delivery.
-//!
-//! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
-//! while that task fails. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
-//!
-//! The definitions use these shared helpers:
-//!
-//! - `measured_value` leaves the value unchanged, and `one_if` converts a condition to 1 or 0.
-//! - `no_symptom` gives an alert no text of its own, because the problem that causes it already says everything.
-//! - `explain_delay` adds the oldest unsettled event to a headline.
-//! - `Relation::new` takes the possible causes and the effect. `DELAY` has the usual causes of late delivery, and `REJECTION` those
-//!   of held or parked events. A relation's `latent` says where to look for a cause if none of the listed problems is present:
-//!   with `LatentCauses::Sinks`, the alert then names the sinks that have begun to fail.
+//! The [parent module](super) explains the fields and helpers of a definition. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
 
 use super::relation::{EVENTS_DELAYED, LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};

@@ -1,22 +1,10 @@
-//! Defines the alert metrics of the replication slot, its server and the *monitor*, the task that samples both.
+//! Defines the alert metrics of the replication slot, its server and the monitor.
 //!
-//! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
-//! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
-//! that can cause it, and its effect. Its `latent` causes are conditions that are also common on a healthy system, such as an open
-//! transaction. The alert names them only if none of the listed problems is present.
+//! The [parent module](super) explains the fields and helpers of a definition.
 //!
-//! `readings.monitor` is the monitor's latest report. `readings.sample()` is the same report, but `None` before the first
-//! one and while the monitor fails. A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
+//! A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
 //! `managed` service that hosts the server, such as Amazon RDS. The remedy `limit_wal` advises setting `max_slot_wal_keep_size`,
-//! and `retain_more_wal` advises raising it.
-//!
-//! The definitions use these shared helpers:
-//!
-//! - `measured_value` leaves the value unchanged, and `one_if` converts a condition to 1 or 0.
-//! - `no_symptom` is for an alert that its cause describes fully. `explain_delay` adds the oldest unsettled event to a headline.
-//! - `Relation::new` takes the possible causes and the effect. `DELAY`, `WAL_GROWTH` and `SLOT_LOSS` are the relations that all alerts
-//!   about late events, accumulating WAL and an endangered slot share.
-//! - `stream_name` names the slot for a message.
+//! and `retain_more_wal` advises raising it. `stream_name` names the slot for a message.
 
 use super::relation::{LatentCauses, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};

@@ -1,15 +1,6 @@
-//! Defines the alert metrics of the outbox and schedule tables: their backlog, gaps and audit. A table has a *gap* if the relay
-//! may have missed some of its rows.
+//! Defines the alert metrics of the outbox and schedule tables: their backlog, gaps and audit.
 //!
-//! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
-//! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
-//! that can cause it, and its effect on delivery.
-//! `measured_value` leaves the value unchanged, and `no_symptom` is for an alert that its cause describes fully.
-//! `one_if` converts a condition to 1 or 0, and `explain_delay` adds the oldest unsettled event to a headline. `Relation::new`
-//! takes the possible causes and the effect, and `Relation::DELAY` has the usual causes of late delivery.
-//!
-//! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
-//! while that task fails.
+//! The [parent module](super) explains the fields and helpers of a definition.
 
 use super::relation::{EVENTS_DELAYED, Relation};
 use super::{MetricDefinition, explain_delay, measured_value, no_symptom, one_if};

@@ -1,7 +1,7 @@
 //! Tests the values of the alert metrics and the texts of their alerts.
 //!
-//! Each test builds `Readings` from a relay's status and a report of the *monitor*, the task that samples the slot. `M` is
-//! `AlertMetric`. An *obstacle* is a destination that rejects events for one reason.
+//! Each test builds `Readings` from a relay's status and a report of the monitor. `M` is
+//! `AlertMetric`.
 //! A `History` remembers earlier readings, from which it derives durations and rates.
 //!
 //! `rule_value` is the value that alert rules compare with their threshold, or `None` if it is unknown. A metric that answers

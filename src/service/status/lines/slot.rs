@@ -1,7 +1,6 @@
 //! Builds the lines of `pgoutbox status` and the web UI about the source: its lag, slot, WAL and walsender.
 //!
-//! Most values come from the *monitor*, the task that periodically samples the database. A line's *tone* is the severity
-//! that determines its color.
+//! Most values come from the monitor.
 
 use super::show_or_unknown;
 use crate::postgres::monitor::{HoldingTransaction, SlotReport, SlotStatistics, Walsender};

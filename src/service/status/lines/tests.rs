@@ -1,5 +1,5 @@
 //! Tests the exact text of `pgoutbox status`. Each test builds a response of `/status` from a relay's status and a report
-//! of the *monitor*, the task that samples the slot.
+//! of the monitor.
 
 mod short;
 

@@ -1,8 +1,6 @@
-//! Finds the problems that follow directly from the relay's status and from the report of the *monitor*, the task that
-//! samples the database. Unlike alerts, they need no threshold. The parent module ranks them for `pgoutbox status`.
+//! Finds the problems that follow directly from the relay's status and from the report of the monitor. Unlike alerts, they need no threshold. The parent module ranks them for `pgoutbox status`.
 //!
-//! Each function that returns an `Option<Problem>` returns `None` if its problem is absent. An *obstacle* is a destination
-//! that rejects events for one reason. It is *catching up* once it accepts events again and its backlog is being
+//! Each function that returns an `Option<Problem>` returns `None` if its problem is absent. An obstacle is *catching up* once its destination accepts events again and its backlog is being
 //! delivered. A gap has a `fix` only if it needs an operator.
 //!
 //! The monitor's report is a [`SlotReport`]. Its `lag.failure` says why the latest sample has failed, and `lag.looked_at` is the time of

@@ -1,10 +1,8 @@
 //! Relates alerts to the problems that cause them, both for the list in `status` and for the text of an alert.
 //!
-//! If no current problem explains an alert, its text names a *latent* cause: a condition, such as an open transaction, that is
-//! too common on a healthy system for `status` to list it.
+//! If no current problem explains an alert, its text names one of its [`LatentCauses`].
 //!
-//! Each alert metric has a [`Relation`], which lists the kinds of problem that can cause it, and its latent causes. The
-//! *monitor* is the task that samples the database. Its `holding` lists the open transactions that hold the slot back.
+//! Each alert metric has a [`Relation`], which lists the kinds of problem that can cause it, and its latent causes. The monitor's field `holding` lists the open transactions that hold the slot back.
 
 use super::{Problem, ProblemKind as Kind, causes, latent};
 use crate::config::{AlertMetric as M, Severity};

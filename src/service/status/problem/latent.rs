@@ -1,7 +1,5 @@
-//! Describes *latent* causes: conditions, such as an open transaction, that are common on a healthy system.
+//! Describes the [latent causes](crate::service::status::figures::LatentCauses) of alerts, such as an open transaction.
 //! The diagnosis of an alert reports them as problems only if they explain that alert.
-//!
-//! A [`Problem`] is a cause with its effect and its fix. `monitor` is the latest report of the task that samples the database.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::Warning;

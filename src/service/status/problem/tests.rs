@@ -1,5 +1,4 @@
 //! Tests which problems are derived from a status, how they are ranked, and which alerts are listed under them.
-//! In a status, `monitor` is the report of the task that samples the database.
 //!
 //! An alert is listed under the problem that causes it, which then has at least the alert's severity. An alert without such a
 //! problem becomes one itself, of the kind `Alert`. Each alert here is named after its metric.
