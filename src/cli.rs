@@ -3,6 +3,8 @@
 //! Data goes to standard output, and everything else to standard error. The exit code is 0 for success or a requested stop,
 //! 1 for a failure, 2 for an invalid configuration or command line, and 141 if standard output is a broken pipe.
 //!
+//! A *preview* reads the outbox tables with read-only queries instead of a slot, and writes nothing. A trial and `tail` can fall back to one.
+//!
 //! Most submodules implement the command of the same name. The others support the commands:
 //!
 //! - `log` sets up logging, `screen` prints a command's output, and `prompt` asks questions at the terminal.

@@ -151,8 +151,7 @@ impl DiscoveredSetup {
         let database = RedactedUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
 
-        // A trial without `--slot` can fall back to a *preview*, which reads the table with plain queries and writes nothing.
-        // A preview therefore works on a standby server and, like polling, through a connection pooler such as PgBouncer.
+        // A trial without `--slot` can fall back to a preview. Because that only queries the table, it works on a standby server and, like polling, through a connection pooler such as PgBouncer.
         let may_preview = purpose == Purpose::Trial && options.slot.is_none();
         let may_be_pooled = options.poll || may_preview;
         let settings = Settings { password, may_be_pooled, ..settings };

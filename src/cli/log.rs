@@ -2,7 +2,7 @@
 //!
 //! Logs must never contain payloads or secrets, so the libraries that would log them are silenced at every level.
 //!
-//! Some modules have moved since an earlier release. `with_current_paths` translates their earlier paths in a log filter.
+//! `moved` keeps the earlier paths of modules working in a log filter.
 
 mod escaped;
 mod hint;

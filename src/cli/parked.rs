@@ -320,7 +320,7 @@ async fn skip(
     let by = by.unwrap_or_else(current_user_name);
     let answer = relay_client?.send_request(&ParkedRequest::Skip { filter, reason, by }).await?;
     print_totals(answer, "skipped")?;
-    // An event is *in doubt* if it was sent, but the broker has not acknowledged it.
+    // `in_doubt` counts the events that were sent, but that the broker has not acknowledged.
     if answer.in_doubt > 0 {
         print_note(&format!(
             "warning: {} may already have reached the broker, so consumers may receive {} despite the skip",

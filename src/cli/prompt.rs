@@ -64,7 +64,7 @@ fn read_answer(
     }
 }
 
-/// Prints `warning` on standard error. If that is a terminal, this then blocks for 10 s so that the user can press Ctrl-C.
+/// Prints `warning` on standard error. If that is a terminal, this then blocks for [`COUNTDOWN_SECONDS`] so that the user can press Ctrl-C.
 /// Callers set `skips_countdown` for `--yes`, and when the command will change nothing.
 ///
 /// Call it before the command changes anything or installs a signal handler, because it relies on

@@ -140,7 +140,7 @@ fn select_urls(arguments: &ReloadArgs, access: &RelayAccess) -> Result<Vec<Strin
     Ok(addresses.map(|address| format!("{scheme}://{address}")).collect())
 }
 
-/// `status` is the result of requesting `/status` just before.
+/// Asks the relay to reload. `status` is the result of requesting `/status` just before.
 async fn request_reload(
     peer: &RelayPeer,
     status: Result<Value, Failure>,

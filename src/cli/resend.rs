@@ -3,10 +3,9 @@
 //! The command counts the selected events, and stores the request in the relay's state (`pgoutbox.relay` in PostgreSQL). The
 //! running relay carries it out, or else the next one that starts. The command only notifies the relay and shows its progress.
 //!
-//! Throughout this file, `jobs` is the backend's store of resend requests and their progress. A plan's *forecast* predicts how many
-//! of the selected events can be sent, and how many will be omitted, for example because no route matches them.
+//! Throughout this file, `jobs` is the backend's store of resend requests and their progress. A plan's *forecast* routes the selected events without sending them. It predicts how many can be sent, and how many will be omitted, for example because no route matches them.
 //!
-//! - `redirect` defines the options that send the events to another destination, such as `--to-topic`.
+//! - `redirect` defines the options that divert the events from their routed destinations, such as `--to-topic`.
 //! - `plan` formats the event counts per destination, and `progress` prints the progress until the resend ends.
 //! - `requirement` decides whether omitted events make the command fail.
 //! - `incomplete` implements `--incomplete` and `--dismiss`, which repair or forget incomplete keys.

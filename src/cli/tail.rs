@@ -1,7 +1,6 @@
 //! Implements `pgoutbox tail`, which prints what the relay would send, without sending it.
 //!
-//! Events are read through a temporary slot or, where that is not possible, by a *preview*, which polls the tables
-//! with read-only queries. They are routed as `run` routes them.
+//! Events are read through a temporary slot or, where that is not possible, by a [preview](super). They are routed as `run` routes them.
 //! The command connects to no broker, and changes neither the relay's slot nor its state.
 
 // Routes, filters and formats one event.

@@ -1,7 +1,7 @@
 //! Implements `pgoutbox audit` for Cassandra, where it finds the rows that the relay never reads.
 //!
-//! A *bucket* is a Cassandra partition of the outbox table. A row is *unread* if it is in another bucket than the
-//! configuration expects, or if its *offset*, the UUID that orders it, is not time-based.
+//! A row is *unread* if it is in another bucket than the
+//! configuration expects, or if its offset is not a time UUID.
 
 use super::{AuditArgs, MAX_PRINTED_ENTRIES};
 use crate::admin::cassandra::GroupAudit;
@@ -27,7 +27,7 @@ impl AuditArgs {
             return Err(Failure::configuration("`--table` needs PostgreSQL"));
         }
 
-        // The audit covers a *group*, which is a relay with all its shards. It keeps a list of the unread rows that it finds.
+        // The audit covers a consumer group with all its shards. It keeps a list of the unread rows that it finds.
         let mut audit = GroupAudit::run(config, source).await?;
         self.show_buckets(&audit)?;
         if self.accept {

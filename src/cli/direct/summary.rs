@@ -1,15 +1,6 @@
 //! Composes the messages that `pgoutbox run --url` prints when its trial starts to read, and when it ends.
 //!
-//! They explain which events the trial can miss, what it leaves in the database and the broker, and how to remove that.
-//! A [`DiscoveredSetup`] holds the command's options, and what it has found in the database. The plan's [`TrialEffect`] says what
-//! the trial does to the database:
-//!
-//! - `ReadOnly`: it reads a temporary copy of a slot, or is a *preview*, which only queries the table. The variant holds the
-//!   reason why the trial must not change anything.
-//! - `TemporarySlot`: it reads a temporary slot through an existing publication.
-//! - `TemporarySlotAndPublication`: it first creates the publication, or adds its table to it.
-//! - `OwnRelay`: it stores its position under a relay name that is new, or that an earlier trial has created.
-//! - `ExistingRelay`: it advances the position of a relay that may belong to another deployment.
+//! They explain which events the trial can miss, what it leaves in the database and the broker, and how to remove that. That depends on the plan's [`TrialEffect`], which says what the trial does to the database.
 
 use std::net::SocketAddr;
 

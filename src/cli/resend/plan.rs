@@ -1,7 +1,6 @@
 //! Formats the plan of a resend: how many events go to each destination, and how many are omitted.
 //!
-//! The numbers come from the plan's *forecast*, which routes the selected events without sending them. A *redirect*, such as
-//! `--to-topic`, diverts events from their routed destination to another one.
+//! The numbers come from the plan's [forecast](super), and take account of a [redirect](super::redirect) such as `--to-topic`.
 
 use crate::admin::resend::{DestinationCount, ResendForecast, ResendPlan};
 use crate::cli::screen::{StatusLine, Tone};

@@ -47,7 +47,7 @@ pub(super) struct RedirectArgs {
 }
 
 impl RedirectArgs {
-    /// Returns the target topic, subject or path, under whichever name the option was given.
+    /// Returns the topic, subject or path of the redirect, under whichever name the option was given.
     pub(super) fn topic(&self) -> Option<String> {
         [&self.to_topic, &self.topic, &self.subject, &self.path].into_iter().find_map(Clone::clone)
     }

@@ -1,8 +1,7 @@
 //! Decides whether `pgoutbox resend` fails because it omits events, both from its forecast and from its result.
 //!
-//! The *forecast* counts the events that are expected to be sent (`sendable`), and those omitted for each cause. Some
-//! sendable events are `uncertain`: their key has parked events for a webhook, so the relay may still omit them.
-//! A *redirect* sends the events to another topic or exchange than their routes select.
+//! The [forecast](super) counts the events that are expected to be sent (`sendable`), and those omitted for each cause. Some
+//! sendable events are `uncertain`, which means that the relay [may still omit them](possible_omission).
 
 use super::plan::{omissions, possible_omission};
 use crate::admin::resend::ResendForecast;
