@@ -18,11 +18,11 @@ use crate::relay::source::RetainedLog;
 
 /// The budget under `WalBudget::Auto`, unless a limit calls for less.
 const DEFAULT_BYTES: u64 = 1 << 30;
-/// The automatic budget is at most a quarter of `max_slot_wal_keep_size`, and of the WAL volume's size.
+/// The automatic budget is at most `max_slot_wal_keep_size`, and the WAL volume's size, divided by this number.
 const LIMIT_DIVISOR: u64 = 4;
 /// How often logical decoding writes a snapshot file on a busy server.
 const SNAPSHOT_FILE_INTERVAL: Duration = Duration::from_secs(15);
-/// An outage may use an eighth of Neon's limit on snapshot files, which is about 5 hours by default. The rest is a margin, because a relay
+/// An outage may use Neon's limit on snapshot files, divided by this number. The rest is a margin, because a relay
 /// that starts without its broker waits twice, to open the slot and to park, and because a restart begins the wait again.
 const SNAPSHOT_LIMIT_DIVISOR: u32 = 8;
 

@@ -1,8 +1,7 @@
 //! Tells whether all rows that were committed before a given moment, the *cutoff*, are settled. `wait` and resends use it.
 //!
 //! An update or a rewrite gives a row a later `xmin`, so `xmin` cannot tell when it was inserted. The first check of a table therefore
-//! records its *pending* (unsettled) rows by values that do not change: the *order column*, which is an identity or serial
-//! column, or else the event ID. In case of doubt, a row counts as pending.
+//! records its *pending* (unsettled) rows by values that do not change: the order column, or else the event ID. In case of doubt, a row counts as pending.
 
 use std::collections::HashMap;
 

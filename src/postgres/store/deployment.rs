@@ -1,12 +1,10 @@
 //! Finds out which [`Deployment`] a stored relay belongs to: whether it is configured or a trial, and which sinks it has.
 //!
-//! A *printing trial* is a trial that only prints events to standard output. It must never advance the position of a
+//! A printing trial must never advance the position of a
 //! relay that delivers to a broker, because the broker would miss those events.
 //!
 //! `run --url` decides before it starts whether it may use a stored position, but a production relay of the same name can
 //! be set up later. So every session checks again, while it holds the lock on the relay's row in `pgoutbox.relay`.
-//!
-//! The *registry* is the part of the stored state that records the relay's table names, table patterns and deployment.
 
 use tracing::warn;
 
@@ -127,7 +125,7 @@ pub enum TrialPosition {
 
 /// Takes the relay away from a printing trial, if [`replaces_printing_trial`] holds.
 ///
-/// This raises the relay's epoch, a fencing token, which stops a trial that is still running. Otherwise this relay
+/// This raises the relay's epoch, which stops a trial that is still running. Otherwise this relay
 /// would wait as its standby, while the trial consumed the events.
 pub async fn claim_from_printing_trial(
     session: &SqlSession,

@@ -1,7 +1,6 @@
 //! Finds out when the writes to `pgoutbox.parked` would survive a failover, so that no confirmed event can be lost.
 //!
-//! Each write has a *barrier*: a position that must be durable before the relay may confirm the events that depend on the write.
-//! The server streams only durable WAL, so a barrier is met once the replication stream has passed it. With a backlog, however, the
+//! The server streams only durable WAL, so a write's barrier is met once the replication stream has passed it. With a backlog, however, the
 //! stream reaches the barrier only at the backlog's end, and the slot would stand still until then.
 //! So the store's [worker](super::worker) also asks the server between its jobs.
 

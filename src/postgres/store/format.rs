@@ -31,9 +31,9 @@ pub const ADD_VERSION_SQL: &str = include_str!("../../../migrations/0010_format.
 
 /// Selects a [`VersionedRow`] for each row of the relay `$1`. Rows are converted to JSON, because older formats lack some columns.
 ///
-/// - `format`: the first row has its version in the column `format`, and the second in the JSON of the column `polled`.
+/// - `format`: the relay row has its version in the column `format`, and the state row in the JSON of the column `polled`.
 /// - `awaits_grants`: the relay has not run since the tables were migrated, and may not insert into `pgoutbox.parked`. A run
-///   would have raised its fencing token, `epoch`, above 0, or stored progress in `published_to`.
+///   would have raised its `epoch` above 0, or stored progress in `published_to`.
 const ROW_VERSIONS_SQL: &str = "\
 SELECT CASE WHEN slot = $1 THEN coalesce((state ->> 'format')::integer, 1)
             ELSE coalesce(((state ->> 'polled')::json ->> 'version')::integer, 1) END AS format,

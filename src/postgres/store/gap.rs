@@ -10,7 +10,7 @@ use crate::relay::report::state::ReportedFailure;
 pub struct TableGap {
     /// The table's name as `schema.table`, or `None` if the gap concerns the slot as a whole.
     pub table: Option<String>,
-    /// The number of unprocessed rows, counted up to 100,000, or `None` if they cannot be counted.
+    /// The number of unprocessed rows, counted up to a limit, or `None` if they cannot be counted.
     pub rows: Option<u64>,
     pub reason: String,
     /// What the operator must run; `None` if the relay repairs the gap automatically.

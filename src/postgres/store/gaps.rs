@@ -1,8 +1,6 @@
 //! Describes a relay's gaps for operators: how many rows each pinned table has left, why it is pinned, and the fix.
 //!
 //! A slot that was recently replaced is reported as a gap too, because events that only the slot had are lost.
-//!
-//! In the stored [`State`], the `registry` has an entry for each table, and the `checkpoint` has what concerns the whole relay.
 
 use std::time::Duration;
 
@@ -72,7 +70,7 @@ impl State {
         )
     }
 
-    /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced within the last hour.
+    /// Returns a gap for the whole slot if the relay found it invalidated, recreated or advanced within `REPLACED_SLOT_REPORT_SECONDS`.
     pub fn replaced_slot_gap(&self) -> Option<TableGap> {
         let detected_at = self.checkpoint.replaced_at.filter(|detected_at| {
             Timestamp::now().seconds_since(*detected_at) < REPLACED_SLOT_REPORT_SECONDS

@@ -3,12 +3,8 @@
 //! Those formats have one row per relay in `pgoutbox.relay`, and one snapshot for all tables: an outbox row is processed
 //! if that snapshot sees it. Every table for which the old state leaves a doubt is pinned, so that no row is skipped.
 //!
-//! - A *round* is one pass of polling over all tables. It reads the rows committed between two snapshots.
-//! - A table's *order column* is its identity or serial column, and its `xid` column has the inserting transaction.
 //! - A *fingerprint* summarizes the catalog rows that put a table in the publication. If it has changed, the slot may have
 //!   omitted rows. Format 1 stored it as `<table OID>/<publication OID>/…`, with a final `?` if rows may have been omitted.
-//! - A [`Progress`] defines the processed rows: those whose `xid` its snapshot sees, and those whose `xmin` is below its *horizon*.
-//! - The new state has a *checkpoint*, which all tables share, and a *registry* with an entry for each table.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Stores the list of incomplete keys: those whose resend stopped before their newest event, so that consumers may have
 //! received an old event last. Resends edit the list, and `resend --incomplete` repairs the keys in it.
 //!
-//! All shards share the list. It is stored as JSON in an extra row of `pgoutbox.relay`, named `<slot>/keys/state`, which
-//! earlier releases ignore. It reuses the text column `polled`, so that an upgrade needs no DDL.
+//! All shards share the list. It is stored as JSON in the [extra row](super::extra_row) `<slot>/keys/state`, which
+//! earlier releases ignore.
 
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@
 //! In both modes, the lease also reserves the stream between two sessions of one process.
 //!
 //! The lease is the columns `held_by` and `held_until` of the relay's row in `pgoutbox.relay`. The stored state is protected
-//! separately, by the row's *epoch*: whoever takes the lease increments it, and a write with an older epoch has no effect.
+//! separately, by the epoch, which whoever takes the lease raises.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Reads which shards of a set have stored state and which are running, for status reports and configuration checks.
 //!
-//! An ordinary relay is a set of one. To change the number of shards, `reshard` creates *pending* shards, which do not
-//! run yet. Its *handover* activates them in place of the old ones, whose slots and publications it then drops.
+//! An ordinary relay is a set of one.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +11,7 @@ use crate::postgres::store::schema::{TableState, table_state};
 use crate::primitives::advice::{Advice, RESHARD, RUN};
 use crate::primitives::failure::Failure;
 
-/// Selects a [`Member`] for each relay of the set `$1`. A relay has two rows in `pgoutbox.relay`, named `<slot>` and `<slot>/state`.
-/// Despite its name, the JSON column `resend` of the second row holds relay state, including the membership under the key `shard`.
+/// Selects a [`Member`] for each relay of the set `$1`. Despite its name, the JSON column `resend` of the state row holds the registry, including the membership under the key `shard`.
 /// Rows are converted to JSON, because the table of an earlier release may lack some columns.
 ///
 /// A relay is running if its polling lease (`held_until`) has not expired, or if its slot is active. A relay without a membership

@@ -1,7 +1,6 @@
-//! Converts the state to the older storage format 1, without I/O. The relay stores this *mirror* together with its
+//! Converts the state to the older storage format 1, without I/O. The relay stores this mirror together with its
 //! state, so that an earlier release can resume from it after a downgrade without skipping a row.
 //!
-//! The state's `checkpoint` has the progress that all unpinned tables share, and its `registry` has an entry per table.
 //! `Source::Tables` means that the relay reads the tables, and does not stream from a slot.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,7 @@
 //! Lets the running relay session own its stored state and write it.
 //!
-//! A session takes ownership by incrementing the *epoch* in the relay's row of `pgoutbox.relay`. Its writes are *fenced*: they
-//! have no effect once the epoch has changed, or the server has restarted or failed over. A session that reads tables also
-//! holds a *lease*, which keeps other instances from taking over until it expires. Every write renews the lease.
+//! A session takes ownership by raising the epoch, and all its writes are fenced. A session that reads tables also
+//! holds a lease, which keeps other instances from taking over until it expires. Every write renews the lease.
 
 use std::time::Duration;
 
@@ -31,8 +30,7 @@ pub struct StateOwner {
     state: State,
     /// The ID of the transaction that wrote `state`. If the stored one differs, `state` is outdated.
     writer_xid: i64,
-    /// The IDs of the latest transactions that this owner has committed. The relay must not mistake them for the application's writes, or
-    /// it would keep reading tables and storing progress on an idle database.
+    /// The IDs of the latest transactions that this owner has committed.
     transactions: OwnTransactions,
     renewal: Option<LeaseRenewal>,
 }

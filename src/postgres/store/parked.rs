@@ -4,15 +4,29 @@
 //! attempt. Every change requires ownership of the relay, which an [`EpochHolder`] proves. The command `pgoutbox parked`
 //! therefore asks a running relay to make its changes.
 //!
-//! The parked events of one sink, table and ordering key form a *queue*. A stored event is a *copy* if a backfill or a poll
-//! will read its outbox row again.
+//! The parked events of one sink, table and ordering key form a *queue*. The SQL calls it a `unit`, and the column `unit_hash`
+//! identifies it. The columns `commit_lsn` and `ordinal` are an event's place, and `id_hash`, a hash of its ID, distinguishes events at
+//! the same place. The column `fate` has the event's state:
+//!
+//! | State | Meaning |
+//! |---|---|
+//! | `parked` | It waits in its queue. A *pending dead letter* instead waits for its dead-letter destination, in a queue of its own |
+//! | `halted` | It waits unsettled in the relay's memory, and is stored only for operators to see |
+//! | `dead`, `skipped` | It was set aside as a dead letter or by an operator |
+//!
+//! A stored event is a *copy* if a backfill or a poll will read its outbox row again. Copies and rows are matched by a *digest*, a hash
+//! of the event's values. A value that is too large to store is *omitted*, and is read from the outbox row when it is needed. Texts are
+//! stored *escaped* where they have bytes that the database's encoding cannot represent.
+//!
+//! Writes go through `EpochHolder::execute_fenced`, which binds the slot to `$1` and the epoch to `$2`, and returns the places of the
+//! changed rows. In their SQL, `kept` is the stored row, and the relation `holder` has a row only while the caller owns the relay.
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `text` | Escapes arbitrary bytes for the table's text columns |
 //! | `stored` | Converts between an event and its row in the table |
 //! | `lookup` | Builds the SQL that finds rows by their place |
-//! | `holder` | Fences writes by the *epoch*, a counter that each takeover increments. A fenced write fails with the code `EPOCH_LOST` |
+//! | `holder` | Fences writes by the epoch. A rejected write fails with the code `EPOCH_LOST` |
 //! | `outbox_row` | Says which outbox rows have a stored event, and which are *referenced* by an event that omits their large values |
 //! | `write` | Inserts, updates and removes events |
 //! | `read` | Summarizes the table when a session starts, lists the settled events in it, and loads pages of events for retries |

@@ -4,7 +4,19 @@
 //! - `pgoutbox.unaccounted` lists the *unaccounted* rows: processed outbox rows for which the audit found no receipt.
 //! - `pgoutbox.audit` records how far the audit has come.
 //!
-//! Their rows are keyed by the relay's configured slot name, so all shards of a set share them.
+//! Each row of `pgoutbox.receipts` is a *batch* of receipts from one source:
+//!
+//! | Columns | Content |
+//! |---|---|
+//! | `written_at`, `number` | The batch's *position*: the time of its write, and a serial number |
+//! | `keys` | Each event's *receipt key*: a digest of its ID, followed by one of its creation time if that is known |
+//! | `outcomes` | The distinct results of the events, which the code calls *dispositions* |
+//! | `details` | The rest of each receipt in packed form, with times relative to `settled_from` |
+//! | `oldest_created`, `newest_created` | The bounds of the events' creation times, or NULL if those are unknown |
+//!
+//! A table is *retired* if it was dropped or removed from the relay. The state lists it until its receipts have expired.
+//!
+//! The rows of all three tables are keyed by the relay's configured slot name, so all shards of a set share them.
 //!
 //! | Submodule | Responsibility |
 //! |---|---|
@@ -19,7 +31,7 @@
 //! | `writer` | Stores a running session's receipts. `FailingSince` records when those writes began to fail |
 //!
 //! `may_be_table` says whether a receipt's source can be a given table, even after a rename or a restore. `is_retired_or_message` says
-//! whether the source is a table that was dropped or removed from the relay, or stands for logical messages.
+//! whether the source is a retired table, or stands for logical messages.
 
 pub mod schema;
 mod write;

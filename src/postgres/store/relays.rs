@@ -1,14 +1,11 @@
 //! Answers questions about the stored state of any relay in the database, for commands, checks and retention: which tables
 //! and publications relays read, whether two of them conflict, and what dropping one would delete.
 //!
-//! A relay has two rows in `pgoutbox.relay`. The one named after its slot has the `epoch`, which every takeover increments.
-//! The other, `<slot>/state`, has the *registry*: a JSON document with one *entry* per table. That row reuses the column `resend` for
+//! The state row reuses the column `resend` for
 //! the registry, which has nothing to do with resending.
 //!
-//! State is *trusted* if it was written in this database. State from a restored dump is not, and its OIDs mean nothing.
-//!
-//! In a [`StoredState`], `row` is the first row, and `saved_state` is the content of the second. Releases with the older
-//! storage format update only the first, so `current_state` returns the second only if no such release has run since.
+//! In a [`StoredState`], `row` is the relay row, and `saved_state` is the content of the state row. Releases with the older
+//! storage format update only the relay row, so `current_state` returns `saved_state` only if no such release has run since.
 
 use postgres_protocol::escape::escape_identifier;
 

@@ -2,12 +2,10 @@
 //! `pgoutbox.relay`. The command `resend` submits or cancels the job, and the relay saves its progress. A relay has at most
 //! one job that is *open*, which means that it has not ended.
 //!
-//! A job resends one table after another. It orders the rows by `key`, a hash of the ordering key, and then by `place`, a row's
-//! position within that key. Its progress has two bounds: all rows up to the `cursor` have been sent, and `started` is the last
+//! A job resends one table after another. It orders the rows by `key`, a hash of the ordering key, and then by `place`, which here is a row's position within that key, and not in the stream. Its progress has two bounds: all rows up to the `cursor` have been sent, and `started` is the last
 //! key of which any event may have been sent.
 //!
-//! A *local* commit is one that does not wait for synchronous standbys. An *earlier release* is an older version of pgoutbox, which may
-//! read or advance the same stored job after a downgrade.
+//! A *local* commit is one that does not wait for synchronous standbys.
 
 use std::collections::BTreeSet;
 
@@ -289,8 +287,7 @@ pub async fn save(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<J
 /// Saves `job`, if one is given, and applies `edits` to the incomplete keys of the shard set `set`, in one transaction.
 /// Returns the result of [`save`], or `Ended` without a job.
 ///
-/// `holder` has the relay's slot and this session's *epoch*, a stored counter that rises with each takeover. The call fails if another
-/// session has taken over. After a failure, drop the SQL session to roll back.
+/// The call fails if another session has taken the relay over from `holder`. After a failure, drop the SQL session to roll back.
 pub async fn save_fenced(
     session: &SqlSession,
     holder: &EpochHolder,

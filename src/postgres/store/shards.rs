@@ -3,10 +3,9 @@
 //! `transition` has the steps around that, such as cancelling a reshard or removing the slots of the replaced shards.
 //!
 //! All shards must agree on their number, which the configuration and the state call `of`, and on each table's *shard key*:
-//! the column and hash function that assign a row to a shard. `reshard` creates *pending* shards with another count, which do
-//! not run until they replace the current ones.
+//! the column and hash function that assign a row to a shard.
 //!
-//! A set's *members* are its shards that have stored state. A state's `membership` names its set and that set's count.
+//! A state's `membership` names its set and that set's count.
 
 mod transition;
 mod handover;

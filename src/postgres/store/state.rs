@@ -1,16 +1,16 @@
 //! Defines a relay's stored state and its transitions, without I/O. They preserve one invariant: a row is unprocessed until
 //! a completed read of its table proves otherwise.
 //!
-//! A table normally follows the *shared progress*, which the source advances for all tables at once. A pinned table keeps its
+//! A table normally follows the shared progress, which the source advances for all tables at once. A pinned table keeps its
 //! own progress, and the pin's [`Repair`] says which read removes it:
 //!
 //! | Repair | Read | Transition |
 //! |---|---|---|
-//! | `Poll` | A *round*, which is one pass of polling over the tables | [`State::unpin`] |
+//! | `Poll` | A round of polling | [`State::unpin`] |
 //! | `Backfill` | A backfill, if it can preserve order | [`State::complete_backfill`] |
 //! | `Requested` | A backfill, even if it cannot | [`State::complete_backfill`] |
 //!
-//! A backfill's *target* is the measured range of rows that it reads, and a *cursor* says how far a backfill or round has come.
+//! A backfill's *extent*, which its pin stores as `target`, is the measured range of rows that it reads, and a *cursor* says how far a backfill or round has come.
 //! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*.
 //! The state's [`Source`] says whether the relay currently streams from its slot (`Slot`) or reads the tables directly (`Tables`).
 //!

@@ -1,10 +1,9 @@
 //! Reads a relay's two rows in `pgoutbox.relay`, and decides how much of the state in them can be relied on.
 //!
-//! The *first row* is named after the slot. It holds the *epoch*, which every takeover increments, and the *mirror*: a copy of
-//! the progress in format 1, the storage format of earlier releases. After a downgrade, such a release updates only this row.
+//! The relay row holds the epoch and the mirror. After a downgrade, a format 1 release updates only this row.
 //!
-//! The *state row*, `<slot>/state`, holds the current format 2. It reuses the columns, so that an upgrade needs no DDL:
-//! `polled` is the *checkpoint* (the position and shared progress), `resend` is the *registry* (one entry per table), and
+//! The state row holds the current format 2. It reuses the columns, so that an upgrade needs no DDL:
+//! `polled` is the checkpoint, `resend` is the registry, and
 //! `epoch` is the ID of the transaction that wrote the row.
 
 use std::sync::Arc;
@@ -26,7 +25,7 @@ const ERROR_CONTEXT: &str = "reading `pgoutbox.relay`";
 /// Selects the [`JoinedRows`] of the relay `$1`, or of all relays if that is NULL. The rows are converted to JSON, because
 /// older formats lack some columns. `$is_original$` is replaced with [`is_original_sql`].
 ///
-/// `first` is the first row and `second` the state row. The query extends `first` with what a [`RelayRow`] needs beyond the columns:
+/// `first` is the relay row and `second` the state row. The query extends `first` with what a [`RelayRow`] needs beyond the columns:
 /// the row's `xmin`, the current snapshot and the slot's position.
 const READ_RELAYS_SQL: &str = "\
 SELECT first || jsonb_build_object(
@@ -52,7 +51,7 @@ ORDER BY relay.slot";
 ///
 /// - `writer` is not in this server's future;
 /// - the row's `xmin` is no later than the table's last rewrite;
-/// - the relay's first row (`head`) has this server's identifier and, in `home`, the current OID of `pgoutbox.relay`.
+/// - the relay row (`head`) has this server's identifier and, in `home`, the current OID of `pgoutbox.relay`.
 pub(super) fn is_original_sql(row: &str, writer: &str) -> String {
     format!(
         "({row}.xmin::text::bigint = {writer} & 4294967295
@@ -87,7 +86,7 @@ struct JoinedRows {
     /// The first row.
     row: Box<RawValue>,
     format: u32,
-    /// Whether `pgoutbox.relay` still has the OID that the first row recorded, if it recorded one.
+    /// Whether `pgoutbox.relay` still has the OID that the relay row recorded, if it recorded one.
     is_home: bool,
     /// The system identifier of the connected server.
     system: String,
@@ -100,7 +99,7 @@ struct JoinedRows {
     is_original: bool,
 }
 
-/// The fields that can be read in any format: the first row's `slot`, and the checkpoint's format `version`.
+/// The fields that can be read in any format: the relay row's `slot`, and the checkpoint's format `version`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Header {
@@ -138,7 +137,7 @@ impl StoredState {
     }
 
     /// Returns the content of the state row, unless a format 1 release has run since it was written. Such a release raises
-    /// the first row's epoch, but not the copy of the epoch in the checkpoint.
+    /// the relay row's epoch, but not the copy of the epoch in the checkpoint.
     pub fn current_state(&self) -> Option<&State> {
         self.saved_state.as_ref().filter(|state| state.checkpoint.epoch == Some(self.row.epoch))
     }
@@ -288,7 +287,7 @@ impl JoinedRows {
                 registry: Arc::new(serde_json::from_str(registry.get()).map_err(invalid)?),
             });
         }
-        // If the epoch has gone back to 0, the first row was deleted and created again. The state row is then a previous relay's.
+        // If the epoch has gone back to 0, the relay row was deleted and created again. The state row is then a previous relay's.
         saved_state.take_if(|state| {
             row.epoch == 0 && state.checkpoint.epoch.is_some_and(|epoch| epoch > 0)
         });

@@ -3,8 +3,6 @@
 //!
 //! A row is *unsendable* if PostgreSQL fails when it sends the row to a client, for example because a value cannot be converted
 //! to UTF-8. Such a row stops the stream, and `recover --without ID` excludes it from the backfill.
-//!
-//! A [`RelayView`] combines the relay's state with the catalog of its tables.
 
 use std::fmt;
 use std::sync::Arc;

@@ -3,10 +3,7 @@
 //!
 //! Between jobs, it tells the relay when its writes have become [durable](super::durability), so that they would survive a failover.
 //!
-//! A write's *barrier* is the WAL position that must be durable before the relay may confirm the events that depend on the write.
-//! Each session increments a stored fencing token, the *epoch*. An [`EpochHolder`] has the session's epoch, which its writes check.
-//!
-//! The parked events of one key form a *queue*. The answer `Fenced` ends the session: either another session has taken the relay
+//! The answer `Fenced` ends the session: either another session has taken the relay
 //! over, or this one can no longer tell what is stored.
 //!
 //! The connection is opened by the first job. If receipts are stored, it stays open, because a server that has reached

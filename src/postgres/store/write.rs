@@ -1,14 +1,9 @@
 //! Writes a relay's two rows in `pgoutbox.relay`, for the running relay and for commands such as `init` and `recover`.
 //!
-//! The *relay row* is named after the slot. It holds:
+//! The relay row holds the epoch, the lease and the mirror.
 //!
-//! - the *epoch*, a fencing token that is incremented by whoever takes ownership of the relay;
-//! - the *lease*, which reserves the right to send rows from the tables for one process until a given time;
-//! - the *mirror*, a copy of the progress in the older storage format 1, from which a downgraded relay resumes.
-//!
-//! The *state row*, `<slot>/state`, holds the state in the current format. It reuses the columns, so that an upgrade
-//! needs no DDL: `polled` is the *checkpoint* (the position and shared progress), `resend` is the *registry* (one entry
-//! per table), and `epoch` is the ID of the transaction that wrote the row.
+//! The state row holds the state in the current format. It reuses the columns, so that an upgrade
+//! needs no DDL: `polled` is the checkpoint, `resend` is the registry, and `epoch` is the ID of the transaction that wrote the row.
 //!
 //! The state is written only if the epoch is the expected one, and the server has neither restarted nor failed over.
 

@@ -1,16 +1,9 @@
 //! Reconciles `pgoutbox.parked` with the outbox tables before a backfill or a poll reads them, and moves stored events
 //! after a restore or a reshard.
 //!
-//! A stored event is a *copy* if the read will return its outbox row again, under a new position. To keep each key in order,
-//! either the copy is removed, or the read omits the row. They are matched by a *digest*, a hash of the event's values.
+//! The read returns a copy's outbox row again, under a new position. To keep each key in order, either the copy is removed, or the read omits the row.
 //!
-//! The column `fate` has an event's state. A `parked` event waits in the *queue* of its key, ordered by `commit_lsn` and
-//! `ordinal`. A `dead` or `skipped` one has been set aside. A `halted` one is stored only for operators to see, and is not
-//! settled. A *pending dead letter* is parked on its way to a dead-letter destination, and is not part of its key's queue.
-//!
-//! An [`EpochHolder`] is a session's claim to own a relay, and the methods here act on that relay's events. Its *epoch* rises
-//! with each takeover, so a write that checks it has no effect once another session owns the relay.
-//! Table and column names are stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
+//! The methods here act on the events of the [`EpochHolder`]'s relay. Table and column names are stored escaped, and `escaped_forms_sql` lists the forms that a name can have.
 //!
 //! `Limits::SCAN` has the timeouts for a statement that may read a whole table, and `Limits::INHERITED` keeps those of the SQL session.
 

@@ -1,13 +1,12 @@
-//! Decides which rows a backfill or a polling round omits, because the parking table has a *copy* of their event.
+//! Decides which rows a backfill or a polling round omits, because the parking table has a copy of their event.
 //!
 //! The row of a dead or skipped event is always omitted. The row of a parked event is omitted unless its key is *rewound*,
 //! which means that an older event of the key is queued behind the copy. The row must then be sent again. Otherwise that
 //! older event would be the last one that consumers receive for the key.
 //!
-//! Rows and copies are matched by a *digest*, which is a hash of the event.
-//! [`Digests`] is a multiset of them, whose `remove_event` removes one occurrence and returns whether there was one.
+//! [`Digests`] is a multiset of event digests, whose `remove_event` removes one occurrence and returns whether there was one.
 //!
-//! Which of two events is older follows from the table's *order column*, its identity or serial column.
+//! Which of two events is older follows from the table's order column.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,6 +1,6 @@
 //! Fences the writes to `pgoutbox.parked`, so that only the session that took the relay over last can change it.
 //!
-//! A process that has lost the slot may not know that yet. So whoever takes over first increments the *epoch* in the relay's
+//! A process that has lost the slot may not know that yet. So whoever takes over first increments the epoch in the relay's
 //! row of `pgoutbox.relay`, and each write locks that row and checks that the epoch is still its own.
 
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl EpochHolder {
         Self::raise_epoch(session, slot, ServerRun::read(session).await?).await
     }
 
-    /// Raises the epoch, which fences the previous holder. It also deletes the stored copies of `halted` events: those were
+    /// Raises the epoch, which fences the previous holder. It also deletes the rows of `halted` events: those were
     /// never confirmed, so the source delivers them again.
     pub(in crate::postgres::store) async fn raise_epoch(
         session: &SqlSession,
@@ -73,7 +73,7 @@ impl EpochHolder {
             encoding,
         };
 
-        // The column `fate` has an event's state. `execute_fenced` explains the names `kept` and `holder`.
+        // `execute_fenced` explains the names `kept` and `holder`.
         let delete_halted = "DELETE FROM pgoutbox.parked AS kept USING holder \
                       WHERE kept.slot = holder.slot AND kept.fate = 'halted'";
         holder.execute_fenced(session, context, delete_halted, &[]).await?;

@@ -1,9 +1,5 @@
 //! Answers the questions of the commands `trace`, `wait` and `check` about `pgoutbox.parked`: which event blocks a given one,
 //! which earlier events are still undelivered, and which columns the waiting events have.
-//!
-//! The column `fate` has an event's state. It is `parked` or `halted` while the event waits, and `dead` or `skipped` once it
-//! has been set aside. `unit_hash` identifies the event's queue, which is that of its sink, table and ordering key.
-//! `commit_lsn` and `ordinal` are its place. Characters that the database cannot encode are stored escaped, which `unescape_string` undoes.
 
 use serde::Deserialize;
 

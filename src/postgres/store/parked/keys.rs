@@ -62,7 +62,6 @@ pub async fn stored_identities<'a>(
     };
     // The outbox row is stored as parallel arrays of column names, types and values. The subquery turns each of its timestamp columns
     // into `[name, type, value]`, and `creation_time` picks one of those.
-    // The column `fate` says whether the event is parked, skipped or a dead letter.
     let sql = format!(
         "SELECT table_schema, table_name, id, xmin,
                 to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])

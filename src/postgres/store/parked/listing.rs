@@ -2,7 +2,7 @@
 //!
 //! The table is nearly empty until an outage fills it, so its statistics mislead the planner. Each query therefore asks for
 //! the order of one index, and disables sorting. The index `parked_unit` is ordered by queue (`unit_hash`) and then by place
-//! (`commit_lsn`, `ordinal`), and the primary key by place alone. A *queue* is the events of one sink, table and ordering key.
+//! (`commit_lsn`, `ordinal`), and the primary key by place alone.
 
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 //! The table is nearly empty until an outage fills it. The planner then still believes that a relay has about one row, so a
 //! plain join would scan all rows of the relay's `slot` once for each place.
 //!
-//! A place is stored as `commit_lsn` and `ordinal`, the event's number within its transaction. After a configuration change, two
-//! events can share a place, so the primary key also has `id_hash`, a hash of the event's ID.
+//! After a configuration change, two
+//! events can share a place, so the primary key also has `id_hash`.
 
 use crate::outbox::Place;
 

@@ -1,13 +1,4 @@
 //! Runs the queries behind `pgoutbox parked`, with which an operator lists, shows, skips and retries stored events.
-//!
-//! The column `fate` has an event's [`ParkedState`]. A `parked` or `halted` event waits in the *queue* of its sink, table and
-//! ordering key, which `unit_hash` identifies. A `dead` or `skipped` one has been set aside. Stored texts are escaped if the
-//! database's encoding cannot represent them. The columns `commit_lsn` and `ordinal` are an event's place, and `id_hash`, a hash of its ID,
-//! distinguishes events at the same place.
-//!
-//! Changes go through an [`EpochHolder`], the caller's claim to own the relay. Its `execute_fenced` runs a statement, and returns
-//! the places of the changed rows. It reserves `$1` and `$2` for checking the claim, so the statement's own parameters start at `$3`.
-//! The statement must call the table `kept`, and join the relation `holder`, which has a row only while the claim is valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 

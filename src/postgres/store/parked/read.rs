@@ -1,11 +1,4 @@
 //! Reads `pgoutbox.parked`: a summary when a session starts, and pages of events when the relay retries them.
-//!
-//! The parked events of one sink, table and ordering key form a *queue*. The SQL calls it a `unit`, and `unit_hash`
-//! identifies it. The column `fate` has an event's state. A `parked` event waits in its queue, and a `dead` or `skipped` one
-//! has been set aside. A `halted` one is stored only for operators to see, and unlike the others is not settled.
-//!
-//! Stored texts have escapes for the bytes that a text column cannot hold. A value that is too large to store is *omitted*, and is
-//! read from the event's outbox row when the event is loaded.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

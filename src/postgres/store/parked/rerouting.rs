@@ -1,12 +1,7 @@
 //! Updates the events in `pgoutbox.parked` after a change of the configuration, or a rename of their table or its columns.
 //! Otherwise a live event could overtake a parked one that is still stored under its old sink or ordering key.
 //!
-//! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it.
-//!
-//! An [`EpochHolder`] is the caller's right to write: its slot's name and its *epoch*, a number that each takeover raises. Updates go
-//! through [`EpochHolder::execute_fenced`], which binds the slot to `$1` and the epoch to `$2`, and returns the places of the changed rows.
-//! It also defines the relation `holder`, which has a row only while the caller owns the relay. In these statements, `kept` is the stored
-//! row, and `given` has its new values. `encoding.escape` escapes the bytes that the database's encoding cannot store as text.
+//! The column `unit_hash` identifies an event's queue by its sink, table and key, so every update recomputes it. In the updates, the relation `given` has a row's new values.
 
 use std::collections::BTreeSet;
 

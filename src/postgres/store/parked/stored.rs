@@ -1,7 +1,6 @@
 //! Converts between a parked event and its row in `pgoutbox.parked`.
 //!
-//! The event's outbox row is stored as parallel arrays of column names, types and values. An oversized value is *omitted*: only
-//! its length is stored, and the value is read from the outbox row when it is needed. Bytes that the database's encoding
+//! The event's outbox row is stored as parallel arrays of column names, types and values. An oversized value is omitted, and only its length is stored. Bytes that the database's encoding
 //! cannot represent are escaped, so that the event can be restored exactly.
 
 mod decode;

@@ -1,19 +1,6 @@
 //! Inserts, updates and removes the relay's events in `pgoutbox.parked`, for the store's worker.
 //!
-//! The column `fate` has an event's state:
-//!
-//! | State | Meaning |
-//! |---|---|
-//! | `parked` | It waits in the *queue* of its sink, table and ordering key, which the column `unit_hash` identifies |
-//! | `halted` | It waits unsettled in the relay's memory, and the row is only a copy for operators |
-//! | `dead`, `skipped` | It was set aside as a dead letter or by an operator |
-//!
-//! A [`Refusal`] is the history of an event's failed deliveries. The columns `commit_lsn` and `ordinal` are the event's place.
-//!
-//! Every statement goes through [`EpochHolder::execute_fenced`]. It binds the slot to `$1` and the epoch to `$2`, and defines
-//! the relation `holder`, which has a row only while the caller owns the relay. The changed row has the alias `kept`.
-//! The *epoch* is a counter that rises with each new owner, and an [`EpochHolder`] is a session's claim to one epoch.
-//! `execute_fenced` returns the places of the changed rows.
+//! A [`Refusal`] is the history of an event's failed deliveries.
 
 use std::collections::HashSet;
 

@@ -103,7 +103,7 @@ impl PendingExemptions {
 /// Returns the OIDs of the relay's tables that an event with this table name can belong to.
 ///
 /// If no table has the name, the event's table has been renamed and could be any of them, so all are returned. However, the result
-/// is empty for the name of a *retired* table, one that was dropped or removed from the relay.
+/// is empty for the name of a retired table.
 pub(super) fn candidate_table_oids(state: &State, name: &TableName) -> Vec<u32> {
     let mut oids = state.table_oids();
     oids.retain(|oid| state.entry(*oid).is_some_and(|entry| entry.name == *name));

@@ -1,6 +1,6 @@
 //! Stores the results of the audit: its progress in `pgoutbox.audit`, and a bounded list in `pgoutbox.unaccounted`.
 //!
-//! An outbox row is *unaccounted* if it counts as processed but has no receipt, so it may never have been delivered.
+//! An unaccounted row may never have been delivered.
 //! Retention keeps the listed rows.
 //!
 //! Each write begins with `LOCAL_COMMIT`, which keeps its commit from waiting for a synchronous standby.

@@ -1,10 +1,4 @@
 //! Finds the latest receipt of each of a few events, in one backward scan that ends once every event has one.
-//!
-//! Each row of `pgoutbox.receipts` is a *batch* of receipts from one *source*, which is an outbox table under one OID and
-//! name. A batch's *position* is its `written_at` and serial `number`. `oldest_created` and `newest_created` bound the
-//! creation times of its events, and `keys` concatenates their keys. A key is a digest of the event's ID, followed by one of
-//! its creation time if that is known.
-//! `outcomes` lists the batch's distinct outcomes, and `details` has each event's data, with a time relative to `settled_from`.
 
 use std::time::Duration;
 

@@ -1,13 +1,7 @@
 //! Scans `pgoutbox.receipts`, and decides which receipts can belong to an outbox table.
 //!
-//! Each stored row is a *batch* of receipts. Its `keys` are digests of the events' IDs and creation times. Batches are indexed
+//! Batches are indexed
 //! by table and by the time of their write, which usually follows the creation of their outbox rows closely.
-//!
-//! A batch's `outcomes` are the distinct results of its events, which the code calls *dispositions*. `details` has the rest of each
-//! receipt in packed form, with times relative to `settled_from`. `oldest_created` and `newest_created` bound the creation times of the
-//! batch's events, and are NULL if those are unknown. `time_literal(None)` is also NULL.
-//!
-//! A table is *retired* if it was dropped or removed from the relay. The state lists it until its receipts have expired.
 
 use serde::Deserialize;
 use tokio_postgres::Row;
@@ -23,7 +17,7 @@ use crate::relay::receipt::ReceiptBatch;
 
 pub(super) const ERROR_CONTEXT: &str = "reading `pgoutbox.receipts`";
 
-/// How many batches one query reads. Each has at most 40 KiB of keys.
+/// How many batches one query reads. Each can have tens of KiB of keys.
 const BATCHES_PER_PAGE: usize = 64;
 
 /// Selects the distinct sources of the relay `$1`. The recursion is a loose index scan, with one lookup per source.

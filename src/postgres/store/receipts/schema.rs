@@ -1,7 +1,5 @@
 //! Builds the SQL that creates and empties the receipt tables, for `init` and `drop`, and tests whether a database role can
 //! use them.
-//!
-//! `receipts` has the events' outcomes, `unaccounted` the processed rows that lack a receipt, and `audit` the audit's progress.
 
 use std::time::Duration;
 
@@ -151,7 +149,7 @@ pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure
     Ok(session.query_one("reading `pgoutbox.receipts`", &sql, &[&relay]).await?.get(0))
 }
 
-/// The timeouts that [`removal_sql`] sets for the rest of its transaction: one hour per statement, and otherwise those of the session.
+/// The timeouts that [`removal_sql`] sets for the rest of its transaction: a long one per statement, and otherwise those of the session.
 pub const REMOVAL_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_secs(60 * 60));
 
 /// Whether `sql` came from [`removal_sql`], which is recognized by the `SET LOCAL` of its long timeout at the start.

@@ -1,7 +1,6 @@
 //! Summarizes a relay's receipts and their audit for `status`, `check` and the metrics, and words the messages about them.
 //!
-//! A processed row is *unaccounted* if it needs a receipt but has none. The `registry` is the part of the stored state that describes the
-//! relay's tables and receipts. In messages, `AUDIT` and `CHECK` display as the commands `pgoutbox audit` and `pgoutbox check`.
+//! In messages, `AUDIT` and `CHECK` display as the commands `pgoutbox audit` and `pgoutbox check`.
 
 use std::collections::BTreeMap;
 

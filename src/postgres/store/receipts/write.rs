@@ -2,8 +2,7 @@
 //!
 //! Unlike the relay's other writes, these do not check that the session still owns the relay, because a receipt is true either way.
 //!
-//! A batch's `keys` identify its events, its `dispositions` are their distinct outcomes, and `details` has the packed data
-//! of each event. A `ReceiptSource` is the OID and name that a table had when its receipts were written.
+//! A `ReceiptSource` is the OID and name that a table had when its receipts were written.
 
 use std::time::Duration;
 

@@ -1,13 +1,12 @@
 //! Moves an outbox from one set of shards to another, as the central step of `reshard`.
 //!
-//! The new shards are *pending*: they have state and slots, but do not run. One transaction then gives them the progress that
+//! The new shards are pending: they have state and slots, but do not run. One transaction then gives them the progress that
 //! all old shards have reached, and deletes the old state. The new shards repeat what the faster old ones sent beyond that,
 //! so each key is still complete and in order.
 //!
-//! A shard's state consists of a `checkpoint`, with its position and the progress that its tables share, and a `registry`,
-//! with one entry per table. The checkpoint's `source` says whether the shard currently reads its slot or polls its tables.
+//! The checkpoint's `source` says whether the shard currently reads its slot or polls its tables.
 //!
-//! A [`RelayView`] has that state twice: `stored` as it is in the database, and `state` with the
+//! A [`RelayView`] has a shard's state twice: `stored` as it is in the database, and `state` with the
 //! configuration applied. It also has the shard's slot, and the `catalog` of its tables.
 
 use super::transition::{
@@ -257,7 +256,7 @@ impl<'a> Handover<'a> {
             start_snapshots.reduce(|common, next| Some(common?.intersection(&next?))).flatten();
         transaction.set_start_snapshot(start_snapshot.as_ref()).await?;
 
-        // A polling shard may keep sending until its *lease*, its time-limited right to poll, expires. The new shard inherits the old
+        // A polling shard may keep sending until its lease expires. The new shard inherits the old
         // shards' leases, so that it waits for them to end before it sends.
         let old_slots = Vec::from_iter(self.old.iter().map(|(_, old)| &*old.stored.row.slot));
         lease::inherit(session, &stored.row.slot, &old_slots).await?;

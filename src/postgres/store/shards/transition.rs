@@ -1,12 +1,10 @@
 //! Implements the steps of `reshard` before and after the handover.
 //!
-//! `reshard` first creates *pending* shards, which have state and slots but do not run, and can still be canceled. The
-//! *handover* activates them and deletes the state of the *replaced* set, whose slots are dropped afterwards. Each step
+//! Pending shards have state and slots, and can still be canceled. The handover deletes the state of the replaced set, whose slots are dropped afterwards. Each step
 //! checks the stored state again, because another `reshard` may run at the same time.
 //!
-//! A [`RelayView`] is a relay's state together with the catalog of its tables. A [`StateTransaction`] locks one relay's
-//! state, and `commit_without_saving` commits its other statements without writing a new state. In the state, the `checkpoint` says how and
-//! how far the relay has read, and the `registry` has an entry per table and the relay's *membership* in its set of shards.
+//! A [`StateTransaction`] locks one relay's
+//! state, and `commit_without_saving` commits its other statements without writing a new state.
 
 use crate::config::{PostgresConfig, Shard, SourceMode};
 use crate::postgres::client::SqlSession;

@@ -1,7 +1,4 @@
 //! Defines the checkpoint: the small part of a relay's state that every write replaces, stored as JSON in `pgoutbox.relay`.
-//!
-//! A table's *order column* is its identity or serial column, by which polling and backfills sort its rows. *Format 1* is the
-//! storage format of earlier releases, which may run again after a downgrade.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +14,7 @@ use crate::primitives::timestamp::Timestamp;
 pub struct Checkpoint {
     /// The version of the storage format.
     pub version: u32,
-    /// The relay's epoch, which every takeover increments, when this was written. If `pgoutbox.relay` has another value, a
+    /// The relay's epoch when this was written. If `pgoutbox.relay` has another value, a
     /// format 1 release has run since, and this checkpoint is outdated.
     pub epoch: Option<i64>,
     pub source: Source,
@@ -57,7 +54,7 @@ pub enum Source {
     Tables,
 }
 
-/// How far an unfinished round has come. A round is one pass of polling over all tables, in OID order.
+/// How far an unfinished round has come. A round reads the tables in OID order.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct RoundCursor {
     /// The round reads the new rows that this snapshot sees.

@@ -1,7 +1,7 @@
 //! Maintains each table's receipt horizon, which tells the audit and retention which rows need a receipt (docs/audit.md).
 //!
 //! A processed row needs one unless it precedes the horizon, or an *exemption* covers it because receipts were lost.
-//! The horizons are stored in the *registry*, the part of the state that has one *entry* per table. A pgoutbox release
+//! The horizons are stored in the registry. A pgoutbox release
 //! that predates receipts drops the horizons with its first write, so the rows that it delivers after a downgrade need no receipt.
 //!
 //! A table's horizon is *bound* to the table's columns and row filter: it stores them, and is invalid once they change.

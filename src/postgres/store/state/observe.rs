@@ -1,17 +1,13 @@
 //! Reconciles the stored state with the current configuration, catalog and slot, without I/O. It pins every table whose rows
 //! may have been missed, before the relay's progress can advance past them.
 //!
-//! The state's *registry* has one *entry* per table, which remembers:
+//! A table's entry in the registry remembers:
 //!
 //! - `fingerprint`: a summary of the catalog rows that put the table in the publication, or `None` if it is not covered;
 //! - `order` and `xid_column`: the columns by which reads sort rows and find new ones;
 //! - `filter` and `key`: the row filter, and the shard key that a shard's filter hashes;
 //! - `mark` and `leftovers`: the polled status column, and the rows that a status such as `failed` kept from being sent;
 //! - `horizon` and `exemptions`: which rows need a receipt.
-//!
-//! The state's *checkpoint* has the relay's position, and whether it reads the slot or the tables. A pin's [`Repair`] is
-//! the read that removes it. From weakest to strongest, that is one pass of polling (`Poll`), a backfill that starts only
-//! if it can preserve the order of events (`Backfill`), or one that starts regardless (`Requested`).
 
 use std::sync::Arc;
 
@@ -256,7 +252,7 @@ impl State {
             self.pin_all(Repair::Backfill, "the server was upgraded");
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
-            // After a backfill, the slot can stream the same rows again, which is called the *overlap*. If the old slot had sent only
+            // After a backfill, the slot can stream the same rows again, in the overlap. If the old slot had sent only
             // the older events of a key again, the newer ones will never follow, so this schedules a repeat of that backfill.
             self.interrupt_overlap();
             self.checkpoint.replaced_at = Some(now);

@@ -8,18 +8,14 @@
 //! | [`State::unprocessed_sql`] | Without the processed ones |
 //! | [`State::pending_sql`] | Without those that an unfinished read has settled |
 //!
-//! A read is a backfill or a *round*, which is one pass of polling over all tables in OID order. Its *cursor* is the last
-//! settled row, by the table's *order column* (an identity or serial column). A backfill's *target* is the range that it reads.
+//! A read is a backfill or a round, which visits the tables in OID order. Its cursor is the last settled row, by the table's order column.
 //!
-//! The state has an *entry* for each table. If that has a `mark`, the table is polled by that status column, which then decides which rows
+//! If a table's entry has a `mark`, the table is polled by that status column, which then decides which rows
 //! are processed. A status column can be configured with the values `unsent`, for a new row, and `sent`. The entry's `leftovers` record the
 //! rows that were not sent because they had a third status, such as `failed`.
 //!
 //! A backfill has three *phases*. `Stable` reads the old rows without an order value, `Recent` those that were written or updated since,
 //! and `Ordered` the rows with an order value.
-//!
-//! A *progress* is a snapshot and a *horizon*, which is a transaction ID. The progress covers a row if the snapshot
-//! sees the row's transaction, or if the row's `xmin` is below the horizon.
 
 use super::{
     BackfillCursor, BackfillExtent, BackfillPhase, InheritedProgress, RoundCursor, Selection,
@@ -343,7 +339,7 @@ impl State {
 }
 
 impl BackfillExtent {
-    /// Returns an SQL condition for the rows within the target. Rows without an order value are in it if `has_unordered` is set.
+    /// Returns an SQL condition for the rows within the extent. Rows without an order value are in it if `has_unordered` is set.
     pub fn rows_sql(&self, table: &Table) -> String {
         let order = BackfillPhase::Ordered.sort_key_sql(table, self);
         let empty_range = (1, 0);
@@ -354,7 +350,7 @@ impl BackfillExtent {
 
 impl BackfillPhase {
     /// Returns an SQL condition for the rows that this phase of a backfill reads. The first two phases divide the rows without an
-    /// order value by whether their `xmin` precedes the target's progress horizon.
+    /// order value by whether their `xmin` precedes the extent's progress horizon.
     pub fn rows_sql(self, table: &Table, target: &BackfillExtent) -> String {
         let order = table.order_sql().unwrap_or("NULL".to_owned());
         match self {

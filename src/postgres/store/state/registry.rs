@@ -1,9 +1,5 @@
 //! Defines the registry: the part of a relay's state that has one entry per table, and rarely changes. It is stored as JSON in
 //! `pgoutbox.relay`, so the field names must not change.
-//!
-//! The *shared progress* is stored separately, and holds for every table that is not pinned. A table's *order column* is its
-//! identity or serial column, by which reads sort its rows. Its `xid` column has the transaction that inserted each row.
-//! A [`Progress`] says which rows are processed, by a snapshot of transaction IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -232,7 +228,7 @@ pub struct BackfillExtent {
     /// The number of rows to send, only for reporting progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
-    /// The leftovers that the backfill's survey has found. They move to [`TableEntry::leftovers`] when the target is stored.
+    /// The leftovers that the backfill's survey has found. They move to [`TableEntry::leftovers`] when the extent is stored.
     #[serde(skip)]
     pub leftovers: Option<Leftovers>,
 }

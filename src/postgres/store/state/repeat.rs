@@ -1,7 +1,6 @@
 //! Decides when a completed backfill must be repeated, so that every key ends on its newest event.
 //!
-//! After a backfill, the slot may stream some of the same rows again. That stretch of the stream is the *overlap*. The relay
-//! suppresses the duplicates that it remembers, but any other one *rewinds* its key: consumers receive an old event last. This
+//! After a backfill, the slot may stream some of the same rows again. Within this overlap, the relay suppresses the duplicates that it remembers, but any other one *rewinds* its key: consumers receive an old event last. This
 //! is harmless if the slot then sends the rest of the key. The rest can be missing if the slot is lost, or if there was a
 //! *publication gap*, a period in which the publication did not cover the table. The backfill is then repeated.
 //!
@@ -17,11 +16,9 @@
 //!
 //! The transitions for streamed rows are made in `source::progress`.
 //!
-//! In the stored state, the *checkpoint* has the stream's position and progress, and the *registry* has one *entry* per table.
-//! A `Progress` uses a PostgreSQL snapshot to say which rows are processed. Of two such values, `max` takes the later snapshot, and `min`
+//! Of two `Progress` values, `max` takes the later snapshot, and `min`
 //! covers only the rows that both cover.
-//! A pin's `repair` says how the missed rows will be read, its `target` is the measured extent of the backfill, and
-//! `inherited` replaces the table's progress for some of its partitions or children.
+//! A pin's `inherited` replaces the table's progress for some of its partitions or children.
 
 use serde::{Deserialize, Serialize};
 
