@@ -3,7 +3,9 @@
 //! It waits as a standby while another instance is active, chooses between the slot and polling, and explains failures.
 //!
 //! - The *lease* is the expiring claim of an instance that reads the tables, and so does not hold the slot.
-//! - The *epoch* is a number in the stored state that each session raises, to fence off earlier sessions.
+//! - The *epoch* is a number in the stored state that each session raises, to fence off earlier sessions. A session writes the state
+//!   through a `StateOwner`, whose `holder` is its claim to that epoch, and runs the statements on the parked events.
+//! - The *overlap* is the events that were read from the tables, and that the slot may stream again.
 //! - A *setback* is a failure that keeps the relay halted until a session gets past the position where it occurred.
 //! - A row is *unsendable* if the walsender fails whenever it tries to send that row.
 //! - A *preview* is a read-only trial. A *printing trial* advances a stored position, but only prints the events.

@@ -6,9 +6,6 @@
 //!
 //! If the comparison fails for a table, the session neither reads the table nor retries its parked events. It does not know whether a key's
 //! rows or its parked events are older, so sending either could break the key's order.
-//!
-//! An [`EpochHolder`] is the session's claim to own the relay. It runs the statements on the parked events. A [`StateOwner`] has that
-//! claim as its `holder`, together with the relay's stored state.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +33,7 @@ use crate::primitives::sabotage::{self, Fault};
 const PROBE_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
 
-/// The tables that could not be compared with their parked events. A task probes them until this is dropped.
+/// The tables that could not be compared with their parked events. A background task, the *probe*, repeats the comparisons until this is dropped.
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,

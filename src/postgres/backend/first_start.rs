@@ -4,7 +4,7 @@
 //!
 //! - The relay was set up by running the SQL from `init --print`.
 //! - The relay *adopts* a slot that another client has created.
-//! - The relay takes over from a *printing trial*, which has advanced the position, but only printed the events.
+//! - The relay takes over from a printing trial.
 
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{self, Settings};

@@ -27,7 +27,7 @@ impl FailedSession {
     /// Returns the server that the session read from, and the position at which to continue there.
     ///
     /// Continuing is safe only if the slot has had no other reader since, and the server was not restored to an earlier point. `view`, the
-    /// current stored state, proves both if it still has the session's progress and its *epoch*, a number that each new session raises.
+    /// current stored state, proves both if it still has the session's progress and its epoch.
     /// The oldest state format has no epoch, and so proves nothing. Without the proof, the result is `None`, and the stream must start
     /// at the slot's own position.
     pub fn resume_point(
@@ -95,8 +95,7 @@ impl FailedSession {
         }))
     }
 
-    /// Returns whether the session failed at an *unsendable* row, and `slot` has not moved past that row's commit. The walsender fails
-    /// whenever it tries to send such a row. Until an operator moves the slot, a retry would only redeliver the events before the row.
+    /// Returns whether the session failed at an unsendable row, and `slot` has not moved past that row's commit. Until an operator moves the slot, a retry would only redeliver the events before the row.
     pub fn is_retry_futile(&self, slot: Option<&SlotInfo>) -> bool {
         // Without a permanent slot, the retry creates a temporary one, which starts after the row.
         let Some(slot) = slot else { return false };

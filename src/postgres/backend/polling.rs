@@ -2,9 +2,6 @@
 //!
 //! - `SessionAction::Poll` reads all tables. In WAL mode, it does so only until a new slot exists.
 //! - `SessionAction::Backfill` reads the pinned tables, while the slot retains all later changes.
-//!
-//! The session writes the stored state through a [`StateOwner`], whose `holder` has the slot's name and the *epoch*: the
-//! number that the session set when it took over, and that every write checks.
 
 use std::sync::Arc;
 

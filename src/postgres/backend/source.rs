@@ -1,5 +1,4 @@
-//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or a *preview*. A preview is
-//! a trial that only queries the tables and stores no position, so it has nothing to confirm.
+//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or a preview. A preview only queries the tables and stores no position, so it has nothing to confirm.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Lets the backend wait as a standby until the slot or the lease is free, or until `reshard` hands over to this shard.
-//! The *lease* is the expiring claim of an instance that reads the tables, and so does not hold the slot.
 //!
 //! A standby repeats one cheap query on one connection. It thus takes over quickly, without loading the server or filling
-//! its log with failed attempts. Each wait ends after a minute at most, and the backend then repeats all preflight checks.
+//! its log with failed attempts. Each wait has a time limit, and the backend then repeats all preflight checks.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use crate::relay::report::state::State;
 
 /// How often a standby checks whether it can take over. No events flow between the holder's exit and the next check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A relay sends its walsender a status update at least every 10 s. A holder that sends none for this long is presumed dead,
+/// A relay sends its walsender a status update at a shorter interval than this. A holder that sends none for this long is presumed dead,
 /// although the server has not noticed yet.
 const MAX_HOLDER_SILENCE: Duration = Duration::from_secs(15);
 /// How long an instance that yields leaves a free stream to the others.
@@ -36,7 +35,7 @@ const WAL_SENDER_TIMEOUT_MS_SQL: &str = "\
 SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
 
 /// The connection for one wait, and the time at which the wait ends. An open connection would hold up a smart shutdown of the server, so
-/// a wait lasts only for the interval at which the relay renews its other connections, which is 60 s at most.
+/// a wait lasts only for the interval at which the relay renews its other connections.
 struct StandbyWait {
     session: SqlSession,
     ends_at: Instant,

@@ -1,8 +1,7 @@
 //! Opens a session that streams from the replication slot. The backend does this for `SessionAction::Stream`, and for
 //! `SessionAction::Drain`, which streams what the slot still retains before the relay switches to polling.
 //!
-//! The slot is acquired first. Only then does the session take over the stored state by raising its *epoch*, the number that
-//! fences off earlier sessions. With a temporary slot or the oldest state format (`V0`), there is no state to take over, and
+//! The slot is acquired first. Only then does the session take over the stored state by raising its epoch. With a temporary slot or the oldest state format (`V0`), there is no state to take over, and
 //! the session cannot park events.
 //!
 //! `report` is the result of the preflight. Its `view` has the stored state and the catalog as the preflight read them, if there is a state.
@@ -261,8 +260,7 @@ impl Postgres {
         })))
     }
 
-    /// Takes over the stored state for a stream that begins at `start`. Also returns the *overlap*: the events that a backfill
-    /// has already settled, and that the slot may repeat.
+    /// Takes over the stored state for a stream that begins at `start`. Also returns the events of the overlap that a backfill has already settled.
     async fn take_over_for_stream(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -328,7 +326,7 @@ impl Postgres {
     }
 }
 
-/// Creates the relay's state row if the slot has none, and stores the server's timeline if it has changed.
+/// Creates the relay's row in `pgoutbox.relay` if the slot has none, and stores the server's timeline if it has changed.
 async fn record_slot_and_timeline(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -1,12 +1,10 @@
 //! Takes over the relay's stored state at the start of a streaming or polling session, and prepares its parked events.
 //!
-//! The takeover raises the *epoch*, a number that fences off the writes of earlier sessions. A session that reads the tables
-//! does not hold the slot, so it also takes the *lease*, an expiring claim that keeps other instances waiting.
+//! The takeover raises the epoch. A session that reads the tables
+//! does not hold the slot, so it also takes the lease, which keeps other instances waiting.
 //!
-//! The *overlap* is the events that were read from the tables, and that the slot may stream again. It ends at the
+//! The overlap ends at the
 //! checkpoint's `overlap_until`.
-//!
-//! A [`RelayView`] has the catalog, the slot, the state as it is stored (`stored`), and a working copy of it (`state`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
