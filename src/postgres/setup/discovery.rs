@@ -1,6 +1,6 @@
 //! Searches a database for outbox tables, a reusable publication and a free slot name.
 //!
-//! `admin::discover` uses the results to propose a configuration when it has only a URL. All queries are read-only.
+//! The results serve to propose a configuration from only a URL. All queries are read-only.
 
 use serde::Deserialize;
 

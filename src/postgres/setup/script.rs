@@ -20,14 +20,14 @@ use crate::postgres::store::format;
 use crate::postgres::store::receipts::schema;
 use crate::postgres::table::mark_grant_sql;
 
-/// Creates the slot and the relay's state row. It refuses to do so before the publication exists, or to replace a lost
+/// Creates the slot and the relay's row in `pgoutbox.relay`. It refuses to do so before the publication exists, or to replace a lost
 /// slot. The steps that can fail come first, because a rollback does not remove a slot.
 ///
 /// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it has to wait for other
 /// transactions ("snapshot reference … is not owned by resource owner").
 const CREATE_SLOT_SQL: &str = include_str!("../../../migrations/0004_slot.sql");
 
-/// Creates the state row of a polling relay, which has no slot.
+/// Creates the row in `pgoutbox.relay` of a polling relay, which has no slot.
 const REGISTER_POLLING_RELAY_SQL: &str = include_str!("../../../migrations/0006_polling.sql");
 
 /// PostgreSQL truncates longer identifiers.
@@ -159,7 +159,7 @@ fn polling_setup_sql(
         script.push_str(&daily_partitions_sql(&source.tables, settings));
     }
 
-    // A polling relay has no slot, but the setting `slot` still names its state row and its triggers.
+    // A polling relay has no slot, but the setting `slot` still names its stored state and its triggers.
     let name = literal(source.slot.as_deref().unwrap_or_default());
     script.push_str(&REGISTER_POLLING_RELAY_SQL.replace("$slot$", &name));
     script.push_str(

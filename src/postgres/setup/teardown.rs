@@ -1,6 +1,7 @@
 //! Finds and removes a relay's database objects (`pgoutbox drop`).
 //!
 //! [`RelayToDrop`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and [`execute`] runs that plan.
+//! The *targets* of a drop are one relay, or the shards of a set.
 //! The other submodules provide the refusals and the advice of the command:
 //!
 //! - `undelivered` finds the reasons to require `--force`: the relay is still running, or has undelivered events.

@@ -43,7 +43,7 @@ ORDER BY 1";
 /// Puts a statement on its own indented line below the text of a step, so that it is easy to copy.
 const STATEMENT_LINE_BREAK: &str = "\n           ";
 
-/// Finds what remains after `targets`, which are one relay or the shards of a set, are dropped.
+/// Finds what remains after `targets` are dropped.
 pub(super) struct LeftoverSearch<'a> {
     pub(super) session: &'a SqlSession,
     pub(super) targets: &'a [RelayToDrop],

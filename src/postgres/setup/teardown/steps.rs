@@ -121,7 +121,7 @@ async fn run_transaction(session: &SqlSession, limits: Limits, sql: &str) -> Res
         .await
 }
 
-/// Returns the steps that remove `targets`, which are one relay or the shards of a set, in the order of execution.
+/// Returns the steps that remove `targets`, in the order of execution.
 ///
 /// `set` is the name of the relay or set whose wakeup triggers are dropped too. With `None`, the triggers remain. The last steps list
 /// what is kept, which includes the privileges of the relay's `role`, if that is known.
