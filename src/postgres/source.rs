@@ -3,6 +3,14 @@
 //! `wal` reads a replication slot. `poll` reads the tables, in polling mode and during every backfill. `preview` also reads the tables,
 //! for `tail` and `run --url`, but stores no progress. `progress` decides what a session that reads the slot may confirm and store, and
 //! `survey` determines which rows a backfill must send.
+//!
+//! The submodules share the following terms.
+//!
+//! - A table's *order column* is its identity or serial column, by which its rows are sorted.
+//! - A backfill's *target* is what it must read: a snapshot and a range of the order column.
+//! - The *epoch* is a fencing token in the stored state, which each new session increments. A write
+//!   checks it, so that a session which has been replaced changes nothing.
+//! - A *digest* is a hash by which an event or a row is recognized if it is read again.
 
 pub mod progress;
 mod survey;

@@ -12,7 +12,18 @@
 //!
 //! No statement depends on the state of an SQL session, so a pooler may run each one on a different connection.
 //!
-//! A *round* is one pass of the poller through all tables.
+//! The submodules share the following terms.
+//!
+//! - A *round* is one pass of the poller through all tables. A *read* goes through one table in
+//!   *pages* of rows, for a round or a backfill. Its *cursor* says where it continues.
+//! - The poller's *feed* holds its channels to the relay, and its *ledger*, which holds the relay's
+//!   state. `ledger.record` changes `ledger.state` immediately, and the stored state once all events
+//!   sent so far are settled.
+//! - `ledger.owner` is this session's right to write the stored state, and has that state as last
+//!   written. Its `holder` identifies the session, so that its writes fail after a takeover.
+//! - A *copy* is an event that is already stored as parked, dead or skipped, so that a read must
+//!   omit its row. The two are matched by their digest.
+//! - A row's *identity* is the text by which it is found again for marking, such as its primary key.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -92,7 +103,7 @@ use crate::routing::Router;
 /// How many batches may wait in the channel to the relay.
 const BATCH_CHANNEL_CAPACITY: usize = 4;
 
-/// The inputs of a session that reads the tables. A *digest* is a hash by which an event is recognized if it is read again.
+/// The inputs of a session that reads the tables.
 #[derive(Clone, Debug)]
 pub struct PollingSetup {
     pub settings: Settings,

@@ -4,6 +4,14 @@
 //! outbox, and it also works on a standby server. In return it is not a durable relay: it misses the rows
 //! that are written while it is stopped, and those that are deleted between two queries.
 //!
+//! To *show* a row is to send it to the relay. A *preview round* shows the new
+//! rows of every table. Unlike a polling round, it stores no progress.
+//!
+//! Updated rows look new, so the preview remembers the *key* of each row that it has shown or that
+//! existed at the start. This is not an ordering key. It consists of the row's *rank*, which is its
+//! identity value or creation time, and a digest of its identifying columns. Every row whose rank is
+//! below the *floor* counts as known without a key.
+//!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `known_rows` | Tells a new row from an old one that was updated, in bounded memory |

@@ -1,5 +1,4 @@
-//! Runs *surveys* for the poller and the WAL guard. A survey waits for the transactions that write to a pinned table, and
-//! then measures the rows that its backfill must send.
+//! Runs the surveys of pinned tables for the poller and the WAL guard.
 //!
 //! Surveys run in background tasks, so that an open transaction on one table does not delay the others.
 //! [`Survey`](crate::postgres::source::progress::Survey) decides their steps.

@@ -136,7 +136,7 @@ enum ReaderStop {
 pub struct EndedSession {
     /// The server that it read from.
     pub server: Identity,
-    /// Its *epoch*, the fencing token that each new session increments, and the last position that it stored. This is `None` if
+    /// Its epoch, and the last position that it stored. This is `None` if
     /// the session stored no state.
     pub written: Option<(i64, Lsn)>,
     /// The newest position that it received from the server.

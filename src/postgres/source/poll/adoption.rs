@@ -3,10 +3,6 @@
 //! From then on, the poller sends every unmarked row. The rows that are already processed, and those that an operator
 //! has excluded, must therefore be marked first. A processed row that another transaction has locked cannot be marked,
 //! so the stored state lists it until a later attempt succeeds.
-//!
-//! The poller's `feed` holds its channels to the relay and its *ledger*, which queues each state change until the earlier
-//! events are settled. `ledger.state` includes the queued changes, and `ledger.owner` has the state as last written.
-//! The owner's `holder` identifies this session, so that its writes fail after a takeover.
 
 use super::marks::mark_where;
 use super::poller::Poller;

@@ -8,8 +8,6 @@
 //! - For an unprocessed row, it schedules a backfill.
 //! - A processed row would look new once an update gives it a new `xmin`. The search therefore extends the table's *baseline* to cover
 //!   it. The baseline is a stored bound on identity values and creation times, within which such rows stay processed.
-//!
-//! The poller's `feed` connects it to the relay. The feed's `ledger` holds the relay's state, and stores changes to it.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
-//! Reads the pages of a backfill, which the poller interleaves with its polling *rounds* through all tables.
+//! Reads the pages of a backfill, which the poller interleaves with its polling rounds.
 //!
-//! A backfill sends a pinned table's unprocessed rows up to its *target*: a snapshot and a range of the *order column*
-//! (the identity or serial column), which a background survey has measured. Rows whose order column is NULL are
+//! A backfill sends a pinned table's unprocessed rows up to the target that a background survey has measured. Rows whose order column is NULL are
 //! *unordered*, and come first. The phases are:
 //!
 //! | Phase | Rows | Sorted by |
@@ -10,8 +9,7 @@
 //! | `Recent` | The other unordered rows. An update moves a row here, even from behind the cursor | Row version (`xmin`) |
 //! | `Ordered` | The rows within the target's range | The order column |
 //!
-//! The poller's *feed* sends pages to the relay. The feed's *ledger* has the relay's state, and stores each recorded change
-//! once the events before it are settled. A table is *suspended* while it cannot be read. A *selection* limits a backfill to
+//! A *selection* limits a backfill to
 //! the rows that meet a condition. A table's *pin* is the record in the state that says why it is pinned, with its selections and last error.
 
 use std::sync::Arc;
@@ -34,7 +32,7 @@ use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{ServerRun, Table};
 use crate::primitives::failure::Failure;
 
-/// How many blocks one statement of the `Stable` phase reads. They amount to 4 MiB.
+/// How many blocks one statement of the `Stable` phase reads.
 const BLOCKS_PER_STATEMENT: i128 = 512;
 /// The `Stable` phase packs a `ctid` into one sort key, with the offset in these low bits and the block above them.
 const CTID_OFFSET_BITS: u32 = 16;
@@ -383,7 +381,7 @@ impl Scan<'_> {
                 "{condition} AND {} AND ({is_left_to_polling}) IS NOT TRUE",
                 state.backfill_rows_sql(table, target)
             ),
-            // The `identity` is the text by which a row is found again, such as its primary key. It is needed only to mark the row.
+            // The `identity` is needed only to mark the row.
             identity: state.polled_status_column(table).map(|_| table.row_identity_sql()),
             // No additional SQL expression is read along with the page.
             extra: "NULL".to_owned(),

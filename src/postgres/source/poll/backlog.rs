@@ -24,7 +24,7 @@ const MAX_CACHE_AGE: Duration = Duration::from_secs(30);
 /// The rows that are not known to be settled.
 #[derive(Clone, Copy, Debug)]
 pub struct Backlog {
-    /// The number of rows. At most 100,000 are counted in each table.
+    /// The number of rows. At most [`MAX_COUNTED_ROWS_PER_TABLE`] are counted in each table.
     pub rows: u64,
     /// The age of the oldest row, or 0 if there is no row. It is `None` if a table's rows have no creation time.
     pub oldest_seconds: Option<f64>,
@@ -41,8 +41,7 @@ struct BacklogRow {
 /// Counts the backlog, and remembers an empty result so that the caller can skip the next count.
 #[derive(Debug, Default)]
 pub struct BacklogCounter {
-    /// A snapshot in which the backlog was empty, and the relay's *epoch* at that time. The epoch is a counter in the stored state that
-    /// each new session increments.
+    /// A snapshot in which the backlog was empty, and the relay's epoch at that time.
     empty_at: Option<(PgSnapshot, i64)>,
     /// Until this time, an empty backlog is assumed to stay empty even if transactions commit.
     cached_until: Option<Instant>,
@@ -54,7 +53,7 @@ impl Backlog {
 
 impl BacklogCounter {
     /// Whether the backlog still counts as empty: the result is cached, or nothing has been committed since except the renewal
-    /// of the relay's lease, which is its time-limited right to poll.
+    /// of the relay's lease.
     pub async fn is_idle(
         &mut self,
         session: &SqlSession,

@@ -1,7 +1,6 @@
 //! Sends the pages of rows that the poller has read to the relay, and records them in the ledger.
 //!
-//! The poller also does its waiting here, so that the ledger keeps storing settled progress and renewing the *lease*,
-//! this instance's time-limited right to poll.
+//! The poller also does its waiting here, so that the ledger keeps storing settled progress and renewing the lease.
 
 use std::hash::BuildHasher as _;
 use std::pin::pin;
@@ -146,7 +145,6 @@ impl Feed {
     }
 
     /// Collects what is needed to mark `rows` once they are settled, and takes their identities out of them.
-    /// A row's *identity* is the text by which it is found again, such as its primary key.
     /// Returns `None` if the table is not read by its status column.
     fn rows_to_mark(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<RowsToMark> {
         let mark = self.ledger.state.polled_status_column(table)?.clone();

@@ -1,11 +1,10 @@
 //! Holds each change of the stored state back until the events that were sent before it are settled, and then writes it.
 //!
 //! The poller reads ahead of the broker's acknowledgements, and queues its pages and state changes here in order. The
-//! stored state therefore never counts an unsettled row as processed. Every write also renews the *lease*, this
-//! instance's time-limited right to poll.
+//! stored state therefore never counts an unsettled row as processed. Every write also renews the lease.
 //!
 //! The *overlap* is the events that were read from a table, and that a slot may stream again. The ledger collects their
-//! *digests* (hashes), so that the next streaming session can suppress the duplicates.
+//! digests, so that the next streaming session can suppress the duplicates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -119,7 +118,7 @@ impl Ledger {
     }
 
     /// Lists the rows of the table `oid` that were read but are not marked yet, so that the next read can omit them. Each row is given by
-    /// its *identity*, such as its primary key as text.
+    /// its identity.
     pub(super) fn in_flight(&self, oid: u32) -> Vec<&str> {
         let unsettled = self.steps.iter().filter_map(|(_, step)| match step {
             Step::Page { rows_to_mark, .. } => rows_to_mark.as_ref(),

@@ -15,7 +15,7 @@ use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, sele
 use crate::postgres::table::{ServerRun, Table};
 use crate::primitives::failure::Failure;
 
-/// How many rows one scan lists. Their list takes 16 MiB.
+/// How many rows one scan lists. This bounds the memory that their list takes.
 const MAX_LISTED_ROWS: usize = 500_000;
 
 /// Finds a valid, non-partial B-tree index of table `$1` that starts with column number `$2`. The `indoption` values 0 and

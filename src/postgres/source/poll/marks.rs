@@ -1,11 +1,10 @@
-//! Sets the status column of settled rows. They come from the poller's *ledger*, which tracks each page of rows until its
-//! events are settled. A row that cannot be marked yet, for example because it is locked, is retried, and is not read again
+//! Sets the status column of settled rows. They come from the poller's ledger. A row that cannot be marked yet, for example because it is locked, is retried, and is not read again
 //! meanwhile.
 //!
 //! A restart delivers every unmarked row again. While a row is unmarked, the later rows of its ordering key therefore stay unmarked too,
 //! so that they are delivered again after it.
 //!
-//! The *fencing epoch* is a counter in the stored state that every takeover increments. Each update checks it through an `EpochHolder`,
+//! Each update checks the epoch through an `EpochHolder`,
 //! so that a session which has been replaced marks nothing.
 //!
 //! In a table without identifying columns, a row is identified by its *row version*, the physical tuple that every update replaces.

@@ -4,8 +4,7 @@
 //! up. It is created immediately if some table cannot be polled, or if logical messages are configured, which only a slot
 //! captures. Slot creation waits for every open transaction, and polling continues if that takes long.
 //!
-//! The poller's *feed* has its channels to the relay, and its *ledger*, which tracks the sent pages and writes the stored
-//! state. In that state, `checkpoint.source` says whether the relay's progress already comes from a slot.
+//! In the stored state, `checkpoint.source` says whether the relay's progress already comes from a slot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,7 +144,7 @@ async fn try_create(
         .position),
         Some(found) => {
             let is_in_use = found.holder.is_some();
-            // The slot may be at a tagged position, 1 or 2 bytes short. `untagged` returns the real position.
+            // The slot may be at a tagged position. `untagged` returns the real position.
             let position =
                 if is_in_use { None } else { found.confirmed_flush_lsn.map(slot::untagged) };
             position.ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! Records which partitions the poller has read in a *round*, one pass through all tables.
+//! Records which partitions the poller has read in a round.
 //!
 //! A partition whose name matches a configured table pattern becomes an outbox table of its own when it is detached.
 //! It then inherits the progress of the last round that read it, so that its rows are neither skipped nor sent again.

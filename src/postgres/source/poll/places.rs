@@ -1,7 +1,6 @@
-//! Reads a table's rows for one polling *round*: those that one snapshot sees and an earlier one does not.
+//! Reads a table's rows for one polling round: those that one snapshot sees and an earlier one does not.
 //!
-//! The `xid` column, which holds the inserting transaction's ID, selects the rows. The *order column*, an identity or
-//! serial column, sorts them. In this module, a row's *place* is its value in the order column.
+//! The `xid` column, which holds the inserting transaction's ID, selects the rows. The order column sorts them. In this module, a row's *place* is its value in the order column, not an event's place in the stream.
 //!
 //! The index on `xid` groups rows by transaction, so each page would sort all the remaining rows of a long round. Instead,
 //! one query lists the places and transactions of many rows, and the later pages are read by that list.

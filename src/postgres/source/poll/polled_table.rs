@@ -1,8 +1,4 @@
-//! Holds what the poller remembers about each table during one session: its cursor, its stored events and its failures.
-//!
-//! A *read* goes through a table in pages. It belongs to a backfill, or to a polling *round*, which reads the new rows of all
-//! tables. A *copy* is an event that is stored as parked, dead or skipped, so that a read must omit its row. The two are matched
-//! by a *digest*, a hash of the event. A table is *pinned* when it keeps its own progress while the others advance.
+//! Holds what the poller remembers about each table during one session: its cursor, its copies (stored events) and its failures.
 //!
 //! The module does no I/O. Each read changes the table's health as follows:
 //!
@@ -161,7 +157,7 @@ impl PolledTable {
         self.copies = StoredCopies::Outdated;
     }
 
-    /// Records that the backfill was *narrowed*. A backfill first reads the rows whose identity column is NULL, and then starts over as a
+    /// Records that the backfill was *narrowed*. A backfill first reads the rows whose order column is NULL, and then starts over as a
     /// new read of only the other rows.
     pub(super) fn on_backfill_narrowed(&mut self) {
         self.cursor = None;
@@ -215,7 +211,7 @@ impl PolledTable {
         };
 
         // A table that only matches a pattern is suspended even after a lasting failure, so that the other tables continue. The
-        // exception is an *unsendable* value: one that the server cannot return, for example because of its encoding or size.
+        // exception is a value that the server cannot return, for example because of its encoding or size.
         let is_lasting = failure.class() != FailureClass::Transient;
         if is_lasting && (is_named || is_unsendable(failure)) {
             return AfterFailedRead::Halt;

@@ -1,12 +1,7 @@
 //! The main loop of the task that reads the outbox tables. The sibling modules implement its steps.
 //!
-//! The poller alternates between backfill pages and polling *rounds*, each of which reads the new rows of all tables.
-//! It holds a *lease*, a time-limited right to poll, which every write of the ledger renews. While the lease lasts, a lost
+//! The poller alternates between backfill pages and polling rounds. Every write of the ledger renews the lease. While the lease lasts, a lost
 //! connection does not end the session: the page is read again on a new connection.
-//!
-//! The *ledger* has the relay's state, and records a page of rows as processed once all their events are settled.
-//!
-//! A *copy* is an event that is already stored as parked, dead or skipped, so that a read must omit its row.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -178,7 +173,7 @@ impl Poller {
 
             debug!(%failure, "resuming polling on a new connection");
             consecutive_failures += 1;
-            // A lock timeout is reported immediately, because the statement has already waited for the default `lock_timeout` of 10 s.
+            // A lock timeout is reported immediately, because the statement has already waited for the default `lock_timeout`.
             if consecutive_failures == FAILURES_UNTIL_BLOCKED
                 || failure.error_code() == Some(LOCK_NOT_AVAILABLE)
             {

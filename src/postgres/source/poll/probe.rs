@@ -1,4 +1,4 @@
-//! Tests many tables for matching rows with few statements, so that the poller and the backlog count can skip idle tables.
+//! Tests many tables for matching rows with few statements, so that the poller and the backlog count can skip idle tables. Each such statement is a *table probe*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(super) async fn probe_for_rows(
         };
         let sql =
             format!("SELECT {}", chunk.iter().map(has_row_sql).collect::<Vec<_>>().join(", "));
-        // These limits prefer index scans, and wait only 20 ms for a table's lock.
+        // These limits prefer index scans, and wait only briefly for a table's lock.
         let limits = Limits::LOOKUP.with_lock(Duration::from_millis(20));
         match session.query_text_rows("checking for new rows", limits, &sql).await {
             Ok(rows) => {

@@ -1,13 +1,11 @@
 //! Runs the poller's [`Round`]: selects the tables that may have new rows, reads their pages and records the progress.
 //!
-//! A *round* takes a snapshot, `to`, and reads each table in one of two ways: the rows whose transaction is new in that
+//! A round takes a snapshot, `to`, and reads each table in one of two ways: the rows whose transaction is new in that
 //! snapshot, or the rows whose status column is not set. The progress that the tables share advances to the snapshot only
-//! after every table has been read or pinned. A table whose reads fail is *suspended*: pinned and retried with backoff.
+//! after every table has been read or pinned. A table whose reads fail is suspended, which pins it.
 //! It *rejoins* the shared progress once it has caught up.
 //!
-//! The poller's `feed` sends pages to the relay, and its `ledger` tracks them. `ledger.record` changes `ledger.state` at
-//! once, and the stored state when all events sent so far are settled. `ledger.owner` is this session's right to write that
-//! state. A table's `entry` in the state has its pin and, in `mark`, the status column by which it was last polled.
+//! A table's `entry` in the state has its pin and, in `mark`, the status column by which it was last polled.
 //!
 //! `owner.holder.server_run` identifies the running server on which this session began. Its SQL `condition` becomes false after a
 //! restart or failover, and `require_same` and `verify` then fail.
@@ -138,7 +136,7 @@ impl Poller {
             }
         };
         let mut probed: Vec<(&Table, String)> = Vec::new();
-        // A *probe* is one statement that tests these conditions for many tables. With a single table, it would save no statement.
+        // A table probe tests these conditions for many tables. With a single table, it would save no statement.
         if tables.len() > 1 {
             probed.extend(tables.values().filter_map(|table| Some((&**table, condition(table)?))));
         }
@@ -250,8 +248,7 @@ impl Poller {
         // This waits for room in the window, and returns how large the page may be.
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        // An unfinished read by transaction continues with its own snapshot, after the last value of the table's identity
-        // column that it has read. `round.listed_rows` caches the list of its next rows.
+        // An unfinished read by transaction continues with its own snapshot, after the last value of the table's order column that it has read. `round.listed_rows` caches the list of its next rows.
         let (to, after) = match self.tables.cursor(oid) {
             Some(ReadCursor::Round(to, after)) if status_column.is_none() => {
                 (to.clone(), Some(*after))

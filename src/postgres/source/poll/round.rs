@@ -1,8 +1,7 @@
-//! Holds the state of a *round*, one pass of the poller through all tables.
+//! Holds the state of a polling round.
 //!
 //! Each round takes a PostgreSQL snapshot, and reads the rows that this snapshot sees and the previous round's does not. In a table
-//! that is polled by its status column, it reads the unmarked rows instead. A row's *identity value*, from the table's identity or
-//! serial column, only orders the read. It cannot tell what is new, because a low value may commit long after a high one.
+//! that is polled by its status column, it reads the unmarked rows instead. A row's *identity value*, its value in the order column, only orders the read. It cannot tell what is new, because a low value may commit long after a high one.
 //!
 //! All unpinned tables share one stored progress. It advances to the round's snapshot once every table has been read or pinned.
 

@@ -44,7 +44,7 @@ pub struct RowMarker {
     /// The relay's database role.
     user: String,
     source: PostgresConfig,
-    /// The relay's slot name and this session's *epoch*, a counter that every takeover increments. Writes check that it is still current.
+    /// The relay's slot name and this session's epoch. Writes check that it is still current.
     holder: EpochHolder,
     /// The quoted names of the tables whose last update failed.
     failing_tables: BTreeSet<String>,

@@ -4,7 +4,7 @@
 //! it may wait for room in the window, or for a long `poll_interval`. It therefore tests a separate login instead.
 //!
 //! The poller's own connection stays open meanwhile. After a shutdown is noticed, the poller can still use it to store its progress and
-//! to release its *lease*, the time-limited right to poll.
+//! to release its lease.
 
 use std::time::Duration;
 

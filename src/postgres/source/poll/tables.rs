@@ -1,10 +1,9 @@
 //! Keeps the poller's description of the tables current, and handles failed reads.
 //!
-//! A table that cannot be read is *suspended*: it is pinned and retried with backoff, so that it delays no other table.
+//! A table that cannot be read is suspended and pinned, so that it delays no other table.
 //!
-//! The poller's `catalog` describes the tables, and its `tables` track their reads and failures. `feed.ledger` holds the
-//! relay's state: `record` changes `ledger.state` at once, and the stored state when all events sent so far are settled.
-//! `polling` has the poller's configuration. A table is read in pages, and the *cursor* of an unfinished read says where it continues.
+//! The poller's `catalog` describes the tables, and its `tables` track their reads and failures.
+//! `polling` has the poller's configuration.
 
 use std::sync::Arc;
 

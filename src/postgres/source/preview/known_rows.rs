@@ -1,10 +1,8 @@
-//! Tracks the rows of one table that the *preview*, the read-only source of `run --url` and `tail`,
-//! must not show, because it has shown them already or they existed before it started.
+//! Tracks the rows of one table that the preview must not show, because it has shown them already or they existed before it started.
 //!
 //! A query by `xmin` finds every row version that a recent transaction wrote, and SQL cannot tell
 //! whether that was an `INSERT` or an `UPDATE`. So the preview remembers a digest of each row. To
-//! bound its memory, it ranks rows by their identity column or creation time, and remembers only
-//! the newest ones. Every row whose rank is below the *floor* counts as known.
+//! bound its memory, it remembers only the rows of the highest ranks, down to the floor.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,6 @@
-//! The task of the *preview*, the read-only source of `run --url` and `tail`.
+//! Runs the preview's rounds in a task.
 //!
-//! It works in *rounds*, each of which *shows* (sends to the relay) the new rows of every table. It
-//! pauses between them so that it uses less than a tenth of a server core, even where each round
+//! It pauses between rounds so that it uses less than a tenth of a server core, even where each round
 //! scans a large table.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Finds and fetches the new rows of one table for the *preview*, the read-only source of `run --url` and `tail`.
+//! Finds and fetches the new rows of one table for the preview.
 //!
 //! A round first lists the locations of the new rows in one scan, and then fetches their values in
 //! pages. No transaction stays open while a page is sent, so a slow sink holds neither a lock nor a
@@ -9,10 +9,7 @@
 //! Testing `xmin` for visibility in the previous snapshot would miss rows that were written under a savepoint. They have the ID of a
 //! subtransaction, which a snapshot does not list as running. That ID is always higher than its parent's, so the scan does find them.
 //!
-//! Updated rows have a new `xmin` too, so the preview remembers the *key* of each row that it has
-//! *shown* (sent to the relay) or that existed at the start. A key consists of the row's *rank*,
-//! which is its identity value or creation time, and a *digest*, a hash of its identifying columns.
-//! To bound the memory, every row whose rank is below the *floor* counts as known without a key.
+//! Updated rows have a new `xmin` too, so the rows whose keys are [known](super::known_rows) are left out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,7 +28,7 @@ use crate::primitives::failure::Failure;
 /// How many new rows one scan keeps in memory. The next round lists the rest.
 const MAX_LISTED_ROWS: usize = 50_000;
 
-/// The preview fails if a table has more rows without a rank. This many digests take about 150 MiB.
+/// The preview fails if a table has more rows without a rank. This bounds the memory that their digests take.
 const MAX_UNRANKED_ROWS: usize = 10_000_000;
 
 /// After this many new rows without a rank, the digests of deleted rows are dropped.

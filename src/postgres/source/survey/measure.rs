@@ -1,6 +1,6 @@
-//! Runs the queries with which a background *survey* measures a pinned table's unprocessed rows. It produces one of:
+//! Runs the queries with which a background survey measures a pinned table's unprocessed rows. It produces one of:
 //!
-//! - The *target* of a backfill: a snapshot, and a range of the *order column*, the table's identity or serial column.
+//! - The target of a backfill.
 //! - An *inventory*, for a table that cannot be backfilled: the hashes of the rows, to compare with those that the slot streams.
 
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Runs a batch of *surveys* on one connection. A survey waits for the transactions that write to a table, and then
-//! measures the rows to backfill. Each table proceeds as soon as its own writers have ended.
+//! Runs a batch of surveys on one connection. Each table proceeds as soon as its own writers have ended.
 //!
 //! The *requester*, [`Surveys`](super::Surveys), spawns one such task for each batch, and reads the outcomes from the shared jobs.
 

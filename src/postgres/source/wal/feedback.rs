@@ -1,4 +1,4 @@
-//! Decides when the WAL reader sends a status update (a *report*), and when its connection has timed out.
+//! Decides when the WAL reader sends a status update (a *report* in this module, unrelated to the reader's report to the guard), and when its connection has timed out.
 //!
 //! A walsender can be silent for minutes while it decodes changes that are not published, so a lack of data proves
 //! nothing. The connection times out only if a requested reply does not arrive. Only the timer requests replies, never the

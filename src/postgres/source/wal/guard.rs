@@ -4,7 +4,7 @@
 //! It also detects a shutdown. A server in fast shutdown waits until its walsenders' clients have confirmed everything, and
 //! a relay with a full window does not notice, because it is not reading. However, the server ends the guard's connection
 //! (SQLSTATE 57P01) and refuses a new one (57P03). A smart shutdown silently waits for ordinary connections too, so the
-//! guard renews its connection at least every minute.
+//! guard renews its connection periodically.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -236,7 +236,7 @@ impl Guard {
     fn step(&mut self, input: Input) {
         let now = Instant::now();
         let confirmed = self.confirmed.borrow().lsn();
-        // The relay sends events only while it has had recent *contact* with the server, because after a long silence, a standby instance
+        // The relay sends events only while it has had recent contact with the server, because after a long silence, a standby instance
         // may have taken over the slot. `on_response` records the time of a contact.
         //
         // A login that is refused because of a shutdown counts as contact, since no standby can connect either. Any other refusal, such

@@ -69,7 +69,7 @@ impl Queries {
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
-                // A session that takes over raises the stored *epoch*, which fences this one. `has_epoch_sql` is the condition that the
+                // A session that takes over raises the stored epoch, which fences this one. `has_epoch_sql` is the condition that the
                 // stored epoch is still this session's.
                 let (snapshot, is_still_owner) =
                     read_snapshot(session, &owner.holder.has_epoch_sql()).await?;

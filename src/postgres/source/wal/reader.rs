@@ -4,6 +4,10 @@
 //! for the relay lasts longer than a [`TICK`]. Between the waits, the reader sends the status updates that report the
 //! confirmed position and keep the connection alive. It also shares its positions with the guard, and obeys its permit.
 //!
+//! The reader's `progress` is its `StreamState`, which applies the permit, decides which position may
+//! be confirmed, and knows the current protocol. Its `feedback` schedules the status updates and
+//! times the server's replies. Its `link` is the state that it shares with the guard.
+//!
 //! The child modules hold the other methods of [`Reader`]:
 //!
 //! | Module | Methods |

@@ -72,7 +72,7 @@ fn read_confirmed_position(connection: &mut Connection, slot: &str) -> Result<Ls
     );
     let rows = connection.query("read the slot", &sql)?;
     let only_value = rows.concat().pop().flatten();
-    // The relay may confirm a position a byte or two short, to recognize it later as its own. `untagged` undoes that.
+    // The slot may be at a tagged position. `untagged` returns the real position.
     Ok(only_value.and_then(|text| text.parse().ok()).map(untagged).unwrap_or_default())
 }
 

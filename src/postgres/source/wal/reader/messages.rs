@@ -4,7 +4,7 @@
 //! deletes and truncations are ignored or halt the relay, as configured. A row of an unknown table that could be an outbox
 //! is never skipped without a catalog lookup.
 //!
-//! The reader's `progress` is its `StreamState`, which applies the tracker's permit, and `subscription` holds the session's
+//! The reader's `subscription` holds the session's
 //! settings and tables. Once `halted` is set, the session reads nothing more. An open transaction is `announced` once its
 //! `Begin` is queued for the relay, and its `ordinal` is the number of its next event.
 

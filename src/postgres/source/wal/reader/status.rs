@@ -3,8 +3,7 @@
 //! Unread data in the socket hides that the server has closed the connection. A write reveals it, because the server's
 //! operating system answers with a TCP reset. The reader uses that test whenever it has not been reading.
 //!
-//! The reader's `feedback` schedules the updates and times the server's replies. Its `progress` decides which position may be
-//! confirmed, and remembers the last one sent as *flushed*. The `link` is the state that it shares with the guard.
+//! The *flushed* position is the last one that the reader has sent in an update.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -58,7 +57,7 @@ impl Reader {
                 ));
             }
             // If the walsender was terminated, this write provokes a reset. Give the reset time to arrive: waiting for a future
-            // that never completes sleeps for one tick of the reader, which is 100 ms.
+            // that never completes sleeps for one tick of the reader.
             self.send_status(NO_REPLY)?;
             self.wait_up_to_tick(std::future::pending());
             self.require_open()?;

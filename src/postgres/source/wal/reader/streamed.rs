@@ -4,8 +4,6 @@
 //! transaction if it certainly has no outbox events. If the transaction may have events, the reader
 //! *falls back* to protocol 1 to read it, and later returns to protocol 2. Each switch needs a reconnect, but the session continues,
 //! so no event is sent twice.
-//!
-//! The reader's `progress` is its [`StreamState`], which knows the current protocol and the guard's latest permit.
 
 use tokio::time::Instant;
 use tracing::info;
