@@ -11,6 +11,9 @@
 //! If a sample finds an open resend, the monitor wakes the resend worker. Between samples, it
 //! lends its connection to the [`InstanceFollower`].
 //!
+//! An *outage* is a period in which a sink accepts no events. The *WAL budget* is the lag beyond which
+//! the relay then parks the waiting events, which *releases* its slot to advance.
+//!
 //! | Submodule | Responsibility |
 //! |---|---|
 //! | `look` | Takes the samples, which are also called *looks*, as in the report's `looked_at` |
@@ -157,7 +160,7 @@ impl MonitorTarget {
         }
     }
 
-    /// Returns whether the samples of the target `before` can be compared with this one's.
+    /// Returns whether samples that were taken for `before` can be compared with those taken for `self`.
     fn is_comparable_with(&self, before: &Self) -> bool {
         let watched = |target: &Self| {
             (target.settings.host.clone(), target.settings.port, target.config.source.slot.clone())
@@ -223,7 +226,7 @@ impl Monitor {
         }
     }
 
-    /// Monitors the latest target until the [`SlotMonitor`] is dropped.
+    /// Monitors the latest [`MonitorTarget`] until the [`SlotMonitor`] is dropped.
     async fn run(mut self, mut targets: Receiver<MonitorTarget>) {
         let mut target = targets.borrow_and_update().clone();
         loop {

@@ -90,7 +90,7 @@ fn hold_of(table: &Table) -> Vec<Failure> {
     }
 }
 
-/// Returns nothing during a hold, because these warnings say that the events are unaffected.
+/// Returns the warnings about configured names whose columns were renamed. There are none during a column hold, because these warnings say that the events are unaffected.
 fn outdated_names_of(table: &Table) -> Vec<Failure> {
     if table.shape.bindings.hold.is_some() { Vec::new() } else { table.resolver.outdated_names() }
 }

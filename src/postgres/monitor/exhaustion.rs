@@ -2,8 +2,7 @@
 //! on the monitor's samples, without I/O or a clock.
 //!
 //! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position on.
-//! `max_slot_wal_keep_size` limits the slots. In addition, once the relay's lag exceeds its WAL *budget*, it parks the
-//! waiting events, which *releases* its slot to advance. The parking *headroom* is how many more bytes of WAL the server can
+//! `max_slot_wal_keep_size` limits the slots. In addition, parking releases the relay's slot once its lag exceeds the WAL budget. The parking *headroom* is how many more bytes of WAL the server can
 //! write before their events fill the parking table. It is `None` if parking cannot release the slot.
 
 use std::time::Duration;

@@ -30,7 +30,7 @@ const FIRST_STEP_WAIT: Duration = Duration::from_secs(25);
 /// A slot that retains less than this share of new WAL counts as keeping up. Even a healthy slot can appear to retain that much,
 /// depending on where the samples fall between the steps of `restart_lsn`.
 const MIN_RETAINED_SHARE: f64 = 0.25;
-/// A forecast beyond 30 days is not reported, because the conditions will have changed by then.
+/// A forecast beyond this time is not reported, because the conditions will have changed by then.
 pub(super) const MAX_FORECAST_SECONDS: f64 = 30.0 * 86_400.0;
 
 #[derive(Clone, Copy, Debug)]

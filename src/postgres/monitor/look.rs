@@ -1,4 +1,4 @@
-//! Takes the slot monitor's *samples*: readings of the server's slots, WAL and long transactions at one moment.
+//! Takes the slot monitor's samples: readings of the server's slots, WAL and long transactions at one moment.
 //!
 //! A sample takes one statement and one round trip. It reads only views, so it waits for no lock and holds none that
 //! others wait for. The result is one JSON document, in which a column that an older server lacks is NULL. A value that

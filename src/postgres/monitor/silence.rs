@@ -15,7 +15,7 @@ const MIN_STALL_MICROS: i64 = 7_000_000;
 /// How long the relay has to receive the WAL that a sample has found.
 const TRANSIT_MICROS: i64 = 2_000_000;
 
-/// A period in which the relay has been behind the server, and has made no progress.
+/// A period in which the relay has been behind the server, and has made no progress. One that lasts too long is a *stall*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Silence {
     /// The time of the period's first sample.
@@ -25,12 +25,12 @@ pub struct Silence {
     progress: RelayProgress,
     /// The end of the WAL in the first sample.
     wal_position: Lsn,
-    /// From when on the silence is a stall. It is `None` until the WAL has grown.
+    /// The time from which the silence is a stall. It is `None` until the WAL has grown.
     stall_at: Option<Timestamp>,
     was_busy_in_last_sample: bool,
 }
 
-/// The figures that change when a relay receives anything. `received` stands still within a large
+/// The counters that change when a relay receives anything. `received` stands still within a large
 /// transaction, whose events raise `delivered`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RelayProgress {

@@ -24,7 +24,7 @@ use crate::postgres::store::state::{Registry, Source, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
-/// Counted gaps are cached for this multiple of the time that counting took, which limits it to 5% of the time.
+/// Counted gaps are cached for this multiple of the time that counting took, which limits the share of time that is spent counting.
 const GAP_RECOUNT_INTERVAL_FACTOR: u32 = 20;
 
 /// Holds the caches between samples. The `pub(super)` fields are results of the latest sample.

@@ -3,9 +3,6 @@
 //! For each sample, the slot monitor calls [`Watcher::record_sample`], measures the disk if necessary, and then calls
 //! [`Watcher::report`]. The module does no I/O, apart from reading the wall clock. `now` and the other points in time
 //! are durations since a fixed moment of the caller's choice.
-//!
-//! An *outage* is a period in which a sink accepts no events. The *WAL budget* is the lag beyond which the relay then parks the waiting
-//! events, so that its slot can advance.
 
 use std::time::Duration;
 
