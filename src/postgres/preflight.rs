@@ -2,6 +2,9 @@
 //!
 //! `run` does not start while a finding is an error. `check` reports the same findings, and adds further checks.
 //!
+//! A relay that switches to polling must first *drain* its slot: deliver the events that the slot
+//! still holds.
+//!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `danger` | Describes the conditions that endanger a slot, or the server because of the slot |

@@ -1,4 +1,4 @@
-//! Checks that a relay that switches to polling can first *drain* its slot: deliver the events that the slot still holds.
+//! Checks that a relay that switches to polling can first drain its slot.
 //!
 //! `pgoutbox check` and a reload call [`check`]. A starting relay calls only [`require_no_messages`]. It skips the login and
 //! publication checks, because streaming reveals those problems, and can still deliver the events from before a publication was dropped.
@@ -87,7 +87,7 @@ async fn require_no_messages_in_copy(
 /// Fails if the configured publication does not exist, because the server cannot decode the slot without it.
 async fn require_publication(context: &Context<'_>, view: &RelayView) -> Result<(), Failure> {
     let name = &context.config.source.publication;
-    // After `pgoutbox recover`, the relay gives up a slot that cannot be decoded before the position `replace_before`.
+    // After `pgoutbox recover`, the relay abandons a slot that cannot be decoded before the position `replace_before`.
     let confirmed = view.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
     let may_abandon_slot =
         confirmed.is_some_and(|lsn| slot::untagged(lsn) < view.state.checkpoint.replace_before);

@@ -1,7 +1,6 @@
 //! Tests the replication login for `pgoutbox check` and for a reload. A starting relay needs no such test, because it logs in anyway.
 //!
-//! A relay needs that login in WAL mode. After a switch to polling, it still needs it to *drain* its slot: to deliver the events
-//! that the slot holds.
+//! A relay needs that login in WAL mode. After a switch to polling, it still needs it to drain its slot.
 
 use super::{Context, adapt_fixes_to_provider};
 use crate::config::{Config, PostgresConfig};

@@ -40,7 +40,7 @@ pub(super) fn check_past_migrations(state: &State, catalog: &Catalog) -> Vec<Fin
     findings
 }
 
-/// Reports the parked events whose columns hold their table, even if the relay has not tried them with this configuration yet.
+/// Reports the parked events whose columns cause a column hold of their table, even if the relay has not tried them with this configuration yet.
 pub(super) async fn check_parked_events(
     context: &Context<'_>,
     slot: &str,
@@ -57,7 +57,7 @@ pub(super) async fn check_parked_events(
         }
         Err(failure) => return vec![warning(&failure)],
     };
-    // The hold of a table's current columns is reported already, and its fix comes first.
+    // The column hold of a table's current columns is reported already, and its fix comes first.
     let is_table_held = |shape: &Shape| {
         let mut current = catalog.tables.values().map(|table| &table.shape);
         current.any(|it| {
