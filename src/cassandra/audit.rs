@@ -1,10 +1,9 @@
 //! Finds the rows that the relay will not read, because their partition or bucket does not follow the configuration.
 //! The audit runs in the relay's background, for `pgoutbox audit`, and before retention deletes rows.
 //!
-//! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
-//! A bucket is *stray* if it has such a misplaced row, and the row is *unread* unless it is recorded as settled.
+//! A stray row is *unread* unless it is recorded as settled.
 //!
-//! A *listing* returns each bucket's first row in a range of offsets, its *head*. The audit lists the table, examines
+//! The audit lists the table, examines
 //! every bucket whose head is misplaced, and stores those with unread rows in the state of shard 0.
 //!
 //! A [`GroupConnection`] gives access to the outbox and to the stored state of the relay's consumer group.
@@ -38,7 +37,7 @@ const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(1800);
 const INTERVAL_PER_AUDIT_TIME: u32 = 10;
 /// How often a background audit also lists old rows. That is expensive, because it reads across all tombstones.
 const FULL_LISTING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The listing of recent rows starts this long (5 minutes) before the previous audit began, so that it also covers late inserts.
+/// The listing of recent rows starts this long before the previous audit began, so that it also covers late inserts.
 const OVERLAP_MICROS: i64 = 300_000_000;
 /// The maximum number of buckets that an audit stores. A background audit stops once it has found as many.
 const MAX_STORED_BUCKETS: usize = 1000;

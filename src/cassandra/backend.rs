@@ -1,8 +1,6 @@
 //! Implements the relay's [`Backend`] for Cassandra: it takes the shard's lease, or stands by, and starts a session.
 //!
-//! A *group* is the relays that consume the outbox together, one per shard. The *lease* is a row that makes one instance
-//! the shard's owner and stores its progress. The *locks* are rows in a separate table, which keep consumers other than
-//! pgoutbox away from the shard's partitions. A *sweep* reads past minutes again, to find rows that were missed.
+//! The *locks* are the rows of the lock table that keep consumers other than pgoutbox away from the shard's partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -204,8 +202,7 @@ impl Cassandra {
         Ok((store, progress, starts))
     }
 
-    /// Adds new topics to `progress`, and applies the configured sweeps. If the *layout* (the partition count and the
-    /// bucket names) has changed, it schedules a sweep of everything that was read under the old one.
+    /// Adds new topics to `progress`, and applies the configured sweeps. If the layout has changed, it schedules a sweep of everything that was read under the old one.
     fn adapt_progress(&self, starts: &BTreeMap<String, TopicStart>, progress: &mut Progress) {
         let layout = self.config.layout();
         // Each minute is swept several times, once after each delay in the setting `sweeps`. `in_future` adds a delay to the current time.

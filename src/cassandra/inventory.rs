@@ -1,7 +1,6 @@
 //! Records in which minutes the configured topics and partitions have rows, so that a scan can skip the empty minutes.
 //!
-//! An inventory is the result of a *listing*, a query for all of the outbox table's one-minute buckets. Minutes are
-//! counted from the Unix epoch. This module does no I/O.
+//! An inventory is the result of a listing. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

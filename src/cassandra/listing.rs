@@ -1,8 +1,7 @@
 //! Finds out which buckets exist, without assuming that they follow the configuration. The preflight checks, the audit
 //! and scans use this.
 //!
-//! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
-//! Its *token* is Cassandra's hash of its partition key. A range of tokens or of offsets excludes its start and includes its end.
+//! A bucket's *token* is Cassandra's hash of its partition key. A range of tokens or of offsets excludes its start and includes its end.
 //!
 //! Cassandra aborts a read at 100,000 tombstones, and even `SELECT DISTINCT` reads across them. So a query that fails is
 //! split by token, and then by offset, because a single bucket can have more tombstones than that.

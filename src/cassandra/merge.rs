@@ -1,6 +1,5 @@
 //! Reads several buckets at once and merges their rows in offset order, for scans and the audit.
 //!
-//! A *bucket* is one Cassandra partition of the outbox table, and its rows are ordered by *offset*, a time-based UUID.
 //! The `LIMIT` of the statements adapts to the size of the rows. If a read fails, for example because of too many
 //! tombstones, its range is split into smaller parts and never skipped.
 

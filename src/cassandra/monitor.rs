@@ -1,7 +1,6 @@
 //! Measures the lag of a Cassandra relay, for the service's status and metrics.
 //!
-//! The relay stores a *cursor* per topic, which is the time up to which it has processed the rows. The lag is the age of the
-//! oldest cursor, minus the configured `delay` by which the relay deliberately stays behind.
+//! The lag is the age of the oldest of the topics' stored cursors, minus the configured `delay` by which the relay deliberately stays behind.
 
 use std::convert::Infallible;
 use std::time::Duration;

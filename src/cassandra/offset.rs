@@ -1,7 +1,6 @@
 //! Defines the positions that the Cassandra backend uses: the [`Offset`] of a row, and a [`Cursor`] in a topic.
 //!
-//! An offset is a time-based (version 1) UUID, which orders the rows within a *bucket*, one Cassandra partition of the
-//! outbox table. A *tick* is a UUID's unit of time, 100 ns. Minutes are counted from the Unix epoch.
+//! An offset is a time-based (version 1) UUID. A *tick* is a UUID's unit of time, 100 ns.
 
 use std::fmt;
 use std::str::FromStr;

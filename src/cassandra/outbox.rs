@@ -1,8 +1,5 @@
 //! Describes the Cassandra outbox table for the rest of the backend: it builds the queries, and converts rows to events.
 //!
-//! The table's partition key is a topic, a partition number and a bucket name, which is usually a minute. The rows with
-//! one such key form a *bucket*, and are ordered by their *offset*, a time-based UUID.
-//!
 //! An event has the same form as one from PostgreSQL: a tuple of values, whose columns have type OIDs. Its headers are a single value,
 //! a list of names and values that [`pairs`] encodes in the wire format of a CQL map.
 
@@ -62,7 +59,7 @@ pub struct Outbox {
 pub struct Bucket {
     pub partition: i64,
     pub name: String,
-    /// Whether the bucket is read for its *stray* rows, which are not where the configuration makes the relay look.
+    /// Whether the bucket is read for its stray rows.
     pub is_stray: bool,
 }
 

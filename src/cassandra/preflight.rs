@@ -1,11 +1,7 @@
 //! Connects to the cluster, and checks that a relay can run on it. `pgoutbox run` fails with the first error, whereas
 //! `pgoutbox check` prints every result.
 //!
-//! A *group* is the relays that consume the outbox together, one per shard, and the *registry* lists the groups. Each shard
-//! has a *lease* row, which names its active instance and stores its progress. A *bucket* is one Cassandra partition of the
-//! outbox, and the *layout* is the configured partition count and bucket names. A *stray* row does not follow the layout.
-//!
-//! The submodule `layout` compares a sample of the rows with the layout. The sample has the first row, or *head*, of some buckets.
+//! The submodule `layout` compares a sample of the rows with the layout. The sample has the heads of some buckets.
 
 mod layout;
 

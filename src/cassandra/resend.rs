@@ -3,10 +3,9 @@
 //! A row is *selected* if it matches the request. The later rows of its key are *followers*. Unless the request has
 //! `--only`, they are resent too, so that the key ends with its newest event.
 //!
-//! A request can also name *stray* rows, which are in a partition or bucket where the relay does not look. A row's
-//! *offset* is a time-based UUID, which is also its event ID.
+//! A request can also name stray rows. A row's offset is also its event ID.
 //!
-//! A request's `from` maps each of its topics to the *cursor*, or position, at which to start. Its `extension` has the
+//! A request's `from` maps each of its topics to the cursor at which to start. Its `extension` has the
 //! stray rows and the flag `--only`.
 
 use std::sync::Arc;

@@ -1,12 +1,8 @@
 //! Deletes old rows from the Cassandra outbox, for `pgoutbox clean` and in the relay's background. It works minute by
 //! minute, oldest first, and stops at the first minute with a row that some consumer still needs.
 //!
-//! A *bucket* is one Cassandra partition of the table. It holds one minute, or belongs to a fixed *pool* that is used for
-//! all minutes. Its rows are ordered by *offset*, a time-based UUID, and a row is *stray* if its offset belongs in another
-//! bucket. A relay logs the rows that it has sent, and *sweeps* past minutes for rows that are missing from that log.
-//!
 //! Deleting row by row would leave a tombstone for each, and Cassandra aborts a read that meets too many. So this module deletes only
-//! whole buckets or ranges of offsets, which every consumer has already passed. Minutes are counted from the Unix epoch.
+//! whole buckets or ranges of offsets, which every consumer has already passed.
 //!
 //! The submodule `consumers` determines which rows each consumer of a topic still needs. A [`RetentionHold`] says who holds how many
 //! old rows back from deletion, and gives the fix.

@@ -1,10 +1,7 @@
 //! Reads a topic of the Cassandra outbox minute by minute, and merges each minute's rows in offset order. The relay's
 //! source, resends and retention all read through a [`Scan`].
 //!
-//! A *bucket* is one Cassandra partition of the table. It holds one minute of a topic's partition, or belongs to a fixed
-//! *pool* that is used for all minutes. Its rows are ordered by *offset*, a time-based UUID. A partition's *floor* is the
-//! offset up to which its rows are ignored. Minutes are counted from the Unix epoch.
-//! A *cursor* is a minute, and the offset `after` which that minute's rows are still unread.
+//! The rows up to a partition's floor are ignored. A scan's cursor consists of a minute, and the offset `after` which that minute's rows are still unread.
 
 mod skip;
 
@@ -31,7 +28,7 @@ pub struct Scan {
     cursor: Cursor,
     /// The end of the ranges that `reader` is working through, or `None` if it has none open.
     open_to: Option<Cursor>,
-    /// Jumps over empty minutes. It is used while its `stride`, the number of minutes to probe next, is above zero.
+    /// Jumps over empty minutes. It is used while its `stride`, the number of minutes to test for rows next, is above zero.
     skipper: Skipper,
 }
 

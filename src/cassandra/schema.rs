@@ -73,8 +73,7 @@ pub fn tables(config: &CassandraConfig) -> [TableSpec; 4] {
     [outbox(config), locks(config), state(config), sent(config)]
 }
 
-/// Specifies the outbox table. A topic's rows are divided into numbered partitions, and those into *buckets*, such as
-/// one per minute. A row's *offset* is a time-based UUID that orders it within its bucket.
+/// Specifies the outbox table.
 pub fn outbox(config: &CassandraConfig) -> TableSpec {
     use TypeFamily::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
     let names = &config.columns;

@@ -1,7 +1,6 @@
-//! Implements [`Source`] for Cassandra. The backend starts a session once this instance holds the *lease*, which is the
-//! exclusive right to read for the relay and to change its stored state.
+//! Implements [`Source`] for Cassandra. The backend starts a session once this instance holds the lease.
 //!
-//! The *reader* sends new rows, resent rows, and the *late* rows that its sweeps find behind its cursor. It queues the
+//! The *reader* sends new rows, resent rows, and the late rows that its sweeps find. It queues the
 //! resulting progress in the *ledger*. The *keeper* stores that progress once the relay has confirmed the rows.
 //!
 //! ```text
@@ -11,13 +10,10 @@
 //!  keeper: sent records, progress ◀══ confirmed ══════╛
 //! ```
 //!
-//! Each batch is a numbered *page*, and an event's place is its page number and its index in the page. So late and resent
+//! An event's place is its page number and its index in the page. So late and resent
 //! rows are simply later events, and the core sees one ordered stream.
 //!
-//! The relay reads as a consumer *group*. A *sweep* reads a past period again, and the *sent log* has the records of what
-//! was sent, by which a sweep recognizes a late row.
-//!
-//! The submodule `feed` sends the reader's pages to the relay. `resender` serves `pgoutbox resend`, and uses `redirect` if the operator
+//! The *feed* sends the reader's pages to the relay, and holds the outbox, the live cursors and the progress to store. A *chunk* is the rows that one step of a scan returns. `resender` serves `pgoutbox resend`, and uses `redirect` if the operator
 //! has named a destination other than the routed one.
 
 mod ledger;

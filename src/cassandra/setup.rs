@@ -1,9 +1,7 @@
 //! Implements `pgoutbox init` for Cassandra. It creates the tables, and registers the relay's consumer group and topics.
 //! Whatever exists is kept, so the command can be repeated.
 //!
-//! A row's *offset* is a time-based UUID. Each partition of a new topic can get a *floor*, which is the offset up to which
-//! its rows count as consumed. Floors are adopted from the application's *lock table*, in which the group's earlier
-//! consumers have committed their offsets.
+//! Each partition of a new topic can get a floor. Floors are adopted from the lock table, in which the group's earlier consumers have committed their offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,7 @@
 //! Implements `pgoutbox drop` for Cassandra, which removes the state of a consumer group and its relays.
 //!
-//! The *lock table* is the application's table of consumer offsets. The group's offsets stay there, so any consumer can resume from them.
-//! Such a consumer would miss the parked events, and the *late* rows that were inserted behind the cursor and that no sweep has found yet.
-//!
-//! The *registry* lists the groups. Each shard keeps its state in a [`StatePartition`], including its *lease* (the
-//! exclusive right to read) and a *cursor* per topic (how far it has read). A sweep reads a past period again, and compares it
-//! with the *sent log* of delivered rows.
+//! The group's offsets stay in the lock table, so any consumer can resume from them.
+//! Such a consumer would miss the parked events, and the late rows that no sweep has found yet.
 
 use std::sync::Arc;
 

@@ -1,10 +1,4 @@
 //! Determines, for the audit, which rows of a stray bucket the relays have not read and never will.
-//!
-//! A *bucket* is one Cassandra partition of the outbox table, usually named after a minute. Its rows are ordered by
-//! *offset*, a time-based UUID. The bucket is *stray* if it has a row that is not where the configuration expects it.
-//!
-//! A *group* is the relays that consume the table together, one per shard. Each records its settled rows in a *sent log*,
-//! by topic and minute, and *sweeps* past minutes again for rows that arrived late.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

@@ -1,10 +1,9 @@
 //! Compares a sample of existing rows with the configuration, for the preflight checks. A relay that reads the wrong
 //! buckets would otherwise look healthy. This module does no I/O.
 //!
-//! The table's partition key is a topic, a partition number and a *bucket*, whose name is either a minute or one of a fixed
-//! list of names, the *pool*. A row's *offset* is a time-based UUID. The sample has the first row, or *head*, of each of some buckets.
+//! The sample has the head (the first row) of each of some buckets.
 //!
-//! A *stray* row is not where the relay looks for it. A wrong partition or bucket is an error only if it affects the
+//! A wrong partition or bucket is an error only if it affects the
 //! *current* rows, the newest of the sample, because those show what the application's writers do now.
 
 use super::Check;
@@ -60,8 +59,7 @@ pub fn check_rows(
     checks
 }
 
-/// Returns whether a row with this offset belongs in `bucket`. The bucket's minute may differ from the offset's by up to 7 minutes,
-/// half of `ZONE_STEP_MINUTES`, because so small a difference cannot come from a wrong time zone.
+/// Returns whether a row with this offset belongs in `bucket`. The bucket's minute may differ from the offset's by up to half of `ZONE_STEP_MINUTES`, because so small a difference cannot come from a wrong time zone.
 pub fn is_in_expected_bucket(buckets: &Buckets, bucket: &str, offset: Offset) -> bool {
     match buckets {
         Buckets::Minutes(format) => zone_shift_minutes(format, bucket, offset) == Some(0),

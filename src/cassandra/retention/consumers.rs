@@ -1,10 +1,7 @@
 //! Finds out whether any consumer still needs the rows of a minute, before retention deletes them.
 //!
-//! A consumer *group* is either registered pgoutbox relays, one per shard, or another application, which is known only by
-//! the offsets that it commits to the *lock table*. An *offset* is the time-based UUID that orders a partition's rows.
-//!
-//! A relay reads up to its *cursor*, and records the settled rows in its *sent log*. A row that appears behind the cursor
-//! is *late*. The relay finds such rows in *sweeps*, which compare past minutes with the sent log.
+//! Here, a group is either registered pgoutbox relays, one per shard, or another application, which is known only by
+//! the offsets that it commits to the lock table.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +43,7 @@ pub(super) struct Consumers {
 struct RelayNeeds {
     group: String,
     shard: Shard,
-    /// Where the group began to read. This includes each partition's *floor*, the offset up to which its rows were consumed or skipped
-    /// before then. The group never needs those rows.
+    /// Where the group began to read. This includes each partition's floor. The group never needs the rows up to there.
     start: TopicStart,
     /// The relay's partition of the state table, in which sweep requests are stored.
     state: StatePartition,

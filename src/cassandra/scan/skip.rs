@@ -1,13 +1,12 @@
 //! Moves a scan of the Cassandra outbox past the minutes that have no rows.
 //!
-//! A *bucket* is one Cassandra partition of the table. It holds one minute of a topic's partition, or belongs to a fixed
-//! *pool* that is used for all minutes. There are two ways to find the next minute with rows:
+//! There are two ways to find the next minute with rows:
 //!
 //! - A *probe* asks one bucket for a single row. Probing costs a read per minute and partition.
-//! - A *listing* finds all buckets, and gives an *inventory* of the minutes with rows. It costs a read per existing bucket.
+//! - A listing finds all buckets, and gives an *inventory* of the minutes with rows. It costs a read per existing bucket.
 //!
 //! Either can be far cheaper, so over a long period the listing runs in the background while probing continues.
-//! The *stride* is the number of minutes that one step probes. Minutes are counted from the Unix epoch.
+//! The *stride* is the number of minutes that one step probes.
 
 use std::ops::Range;
 use std::sync::Arc;

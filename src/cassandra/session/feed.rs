@@ -1,10 +1,7 @@
 //! Turns the rows from the live scan, sweeps and resends into the relay's single stream of batches.
 //!
-//! Each batch is a *page*, whose number takes the place of a commit LSN. The progress that results from a page waits in
-//! the *ledger*, and is stored only after the page is settled.
-//!
-//! The *live scan* reads new rows in order of their *offset*, a time-based UUID. A *sweep* reads an earlier period again, to
-//! find rows that were inserted late.
+//! A page's number takes the place of a commit LSN. The progress that results from a page waits in
+//! the ledger, and is stored only after the page is settled.
 
 use std::sync::Arc;
 

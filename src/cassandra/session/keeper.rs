@@ -1,12 +1,10 @@
 //! Writes a Cassandra session's checkpoints on a timer.
 //!
-//! A checkpoint takes the settled entries from the *ledger*, in which the reader queues its progress. It records their
-//! rows in the *sent log* (`pgoutbox_sent`), and then stores the progress, which also renews this instance's lease.
+//! A checkpoint takes the settled entries from the ledger. It records their rows in the sent log, and then stores the progress, which also renews this instance's lease.
 //!
-//! That order matters. A row behind the stored cursor that is not in the sent log counts as *late*, meaning inserted after
-//! the cursor had passed, and would be sent again.
+//! That order matters. A row behind the stored cursor that is not in the sent log counts as late, and would be sent again.
 //!
-//! The reader numbers the *pages* of rows that it reads, and all pages below `Progress::position` are settled.
+//! All pages below `Progress::position` are settled.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,8 @@
 //! Holds back each change of a Cassandra session's progress until the pages before it are settled.
 //!
-//! The reader sends rows to the relay in numbered batches, called *pages*, and queues the resulting progress here. The `position` of a
-//! `Progress` is the number of the first page that it does not cover. Another part of the session, the *keeper*, takes the settled entries,
-//! records their rows in the *sent log* (the table `pgoutbox_sent`), and stores the progress. The reader and the keeper also report their
-//! health here. A *late* row is one that was inserted behind the reader's cursor.
+//! The reader queues the progress that results from each page here, and the keeper takes the settled entries. The `position` of a
+//! `Progress` is the number of the first page that it does not cover. The reader and the keeper also report their
+//! health here.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Reads the Cassandra outbox table for a session. Three activities take turns, one chunk of rows at a time:
 //!
-//! - The *live* scans read new rows, and stay the configured `delay` behind the current time.
-//! - A *sweep* searches for *late* rows, which were inserted behind a live scan's cursor.
+//! - The live scans read new rows, and stay the configured `delay` behind the current time.
+//! - A sweep searches for late rows.
 //! - A resend reads delivered rows again.
 //!
 //! Reading pauses when this instance's lease has expired, because another instance may then be sending the same rows.
@@ -31,8 +31,7 @@ const REQUEST_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest sleep of an idle reader. It is so short that sweeps and a resend's rate limit need no timers.
 const MAX_IDLE_SLEEP: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Reading pauses while this many rows are read but not yet recorded in the *sent log*, the table `pgoutbox_sent` of settled
-/// rows. They pile up behind an event that halts the relay, for example.
+/// Reading pauses while this many rows are read but not yet recorded in the sent log. They pile up behind an event that halts the relay, for example.
 const MAX_UNRECORDED_ROWS: usize = 1_000_000;
 
 pub(super) struct Reader {

@@ -1,14 +1,11 @@
 //! Carries out an operator's resend from Cassandra, in steps that the session's reader runs between its reads of new rows.
 //!
-//! It scans one topic at a time with a second cursor, until that reaches the *live* cursor, which reads the new rows. The
+//! It scans one topic at a time with a second cursor, until that reaches the live cursor. The
 //! selected rows join the relay's stream through the [`Feed`], or go to another destination through the [`Redirect`].
 //!
 //! A key is *started* when the request first selects one of its rows. Its later rows are then resent too, even if the resend is canceled,
 //! so that consumers get the key's newest event last. The started keys are kept only in memory. After a restart, the scan therefore
 //! repeats from the request's start, without sending, to find them again.
-//!
-//! The *feed* is the session's channel to the relay, together with the outbox, the live cursors and the progress to store.
-//! A *chunk* is the rows that one step of the scan returns.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! Finds and sends *late* rows, which were inserted behind the *live cursor* that reads a Cassandra topic's new rows.
+//! Finds and sends the late rows of a Cassandra topic.
 //!
-//! A *sweep* searches a period, from its `done` cursor to its `target`, for rows that are missing from the *sent log*
-//! (`pgoutbox_sent`). The setting `sweeps` lists *ages*: how long after a period was read it is searched again. Each topic has one sweep
+//! A sweep searches a period, from its `done` cursor to its `target`, for rows that are missing from the sent log. The setting `sweeps` lists *ages*: how long after a period was read it is searched again. Each topic has one sweep
 //! per age, and an extra, unscheduled one, which retention can request.
 //!
-//! A *pass* is one run of a sweep. The session's reader drives one pass at a time, in steps that each read one *chunk* of rows:
+//! A *pass* is one run of a sweep. The session's reader drives one pass at a time, in steps that each read one chunk of rows:
 //!
 //! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent log.
 //! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and repeats the later rows of
@@ -12,7 +11,7 @@
 //! 3. Only then does it add the late rows to the sent log. After an earlier crash, the next pass finds them again and repeats step 2.
 //!
 //! The [`Feed`] passes rows on to the relay, and holds each topic's current progress. `queue_progress` puts that progress, and
-//! any rows for the sent log, into the feed's *ledger*. They wait there until all rows passed on so far are settled, and are then stored.
+//! any rows for the sent log, into the feed's ledger. They wait there until all rows passed on so far are settled, and are then stored.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

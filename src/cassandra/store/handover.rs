@@ -1,12 +1,10 @@
 //! Stores what `init` must know to adopt the offsets that a consumer group has committed in the application's lock table.
 //!
-//! The *lock table* is where the application's own consumers, and also the relay, commit one offset per partition. When `init` sets up
+//! When `init` sets up
 //! a group, the new relay (the *successor*) starts from those offsets. The offsets alone are not enough, for two reasons. They do not
-//! name their outbox table. And a relay commits an offset before it has *swept* that far, which means searched for rows that were
-//! inserted late, so a successor would miss those rows.
+//! name their outbox table. And a relay commits an offset before it has swept that far, so a successor would miss the late rows.
 //!
-//! A *handover* record therefore names the outbox table, and says how far each partition was swept. It is stored in pgoutbox's own
-//! *state table*, and is kept when the group is dropped.
+//! A *handover* record therefore names the outbox table, and says how far each partition was swept. It is stored in the state table, and is kept when the group is dropped.
 
 use std::collections::BTreeMap;
 

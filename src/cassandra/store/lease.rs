@@ -1,4 +1,4 @@
-//! Implements a relay's *lease*, the row of `pgoutbox_state` that lets only one instance change the relay's state.
+//! Implements a relay's lease, the row of `pgoutbox_state` that lets only one instance change the relay's state.
 //!
 //! Each change is one conditional batch that requires the lease's owner and version, and raises the version. Checking the
 //! owner alone would not be enough, because a write that timed out could take effect after later ones. After an uncertain

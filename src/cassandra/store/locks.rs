@@ -1,11 +1,11 @@
-//! Reads and writes the application's *lock table*, in which a relay acts as one of its group's consumers.
+//! Reads and writes the application's lock table, in which a relay acts as one of its group's consumers.
 //!
 //! The table has a row per consumer group, topic and partition, with a committed offset and the lock's expiry time. By
 //! holding the locks, a relay keeps out the consumers that it replaces. By committing its offsets, it lets them resume if
 //! the operator switches back to them. The relay's own safety does not depend on these locks, but on its lease in `pgoutbox_state`.
 //!
 //! `config.lock_columns` names the columns for the group, topic, partition, offset and expiry, in that order. The relay's
-//! [`Progress`] has a *cursor* for each topic, which is the point up to which it has settled the rows.
+//! [`Progress`] has a cursor for each topic, up to which it has settled the rows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Stores a relay's parked events in Cassandra.
 //!
-//! They share a partition of `pgoutbox_state` with the relay's lease row, which names the active instance. Every write can
+//! They share a partition of `pgoutbox_state` with the relay's lease row. Every write can
 //! therefore be a conditional batch that fails once another instance has taken over.
 //!
 //! `record` defines the stored form of an event, `index` keeps the events' metadata in memory, and `worker` runs the core's

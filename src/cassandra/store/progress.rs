@@ -1,7 +1,6 @@
 //! Defines the progress that a Cassandra relay stores as JSON in its lease row, and resumes from. This module does no I/O.
 //!
-//! A [`Cursor`] is a point in the time order of a topic's rows. A row is *late* if it is inserted behind the cursor that
-//! reads new rows. A *sweep* searches a period for late rows, once that period has reached a configured age.
+//! A sweep searches a period once that period has reached a configured age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,10 +1,7 @@
 //! Registers the consumer groups of a Cassandra outbox table, and where each began to read its topics.
 //!
-//! A *group* reads the whole table, with one relay per shard. `init` adds it and `drop` removes it. Relays find their state
+//! `init` adds a group and `drop` removes it. Relays find their state
 //! through the registry, and retention learns from it which groups it must wait for.
-//!
-//! The outbox table divides its rows into *topics* with numbered partitions, as Kafka does, and stores them in *buckets*,
-//! which are Cassandra partitions. A `StatePartition` is a Cassandra partition of the table `pgoutbox_state`.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Stores requests for a Cassandra relay in its partition of `pgoutbox_state`, which the relay polls.
 //!
-//! An operator requests a resend. Retention requests a *sweep*, which searches a period for rows that were inserted behind
-//! the relay's cursor. A request stays stored when it is finished, and only the relay's [`Progress`] says how far it is.
+//! An operator requests a resend. Retention requests a sweep. A request stays stored when it is finished, and only the relay's [`Progress`] says how far it is.
 //!
-//! An [`Offset`] is a row's time-based UUID, and a [`Cursor`] is a reading position in a topic. Each row of the relay's
+//! Each row of the relay's
 //! [`StatePartition`] has a kind and a name. `compare_and_set` takes the kind, the name, the expected value (`None` if the row must not
 //! exist) and the new value, and returns whether it has written the row.
 
@@ -60,8 +59,7 @@ pub struct ResendExtension {
     pub strays: Vec<StrayRange>,
 }
 
-/// A range of offsets within one minute, in a *stray bucket*: a Cassandra partition of the outbox table with rows that are
-/// not where the configuration expects them, so that the relay does not read them.
+/// A range of offsets within one minute, in a stray bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StrayRange {
     pub bucket: StrayBucket,

@@ -2,11 +2,11 @@
 //!
 //! A row that is missing from the log is unprocessed, so the search for late rows sends it, and retention keeps it.
 //!
-//! An *entry* identifies an outbox row by its offset, a time-based UUID, and its partition number. A *record* is a row of
+//! An *entry* identifies an outbox row by its offset and its partition number. A *record* is a row of
 //! the log. Its column `offsets` concatenates entries whose offsets fall within the same second.
 //!
 //! The log's primary key ends with `page`, which is a random number, so no write replaces another.
-//! Even a write from an instance that has lost its lease is therefore harmless. Minutes are counted from 1970.
+//! Even a write from an instance that has lost its lease is therefore harmless.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;

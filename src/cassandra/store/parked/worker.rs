@@ -1,11 +1,10 @@
 //! Implements the relay's `store` contract for Cassandra, by running the core's jobs on parked events in order.
 //!
-//! Every write is a conditional batch under the *lease*, so it fails once another instance has taken over. Such a write is
+//! Every write is a conditional batch under the lease, so it fails once another instance has taken over. Such a write is
 //! as durable as the stored progress, so no answer needs a barrier.
 //!
 //! A *queue* is the events of one ordering key and sink. A record is *waiting* if
-//! it is parked or halted. The source reads rows in numbered *pages*, and a place's `commit_lsn` is its page number.
-//! A `ParkedPage` is unrelated to those: it has consecutive events of one queue. A `Refusal` records why an event was rejected.
+//! it is parked or halted. A place's `commit_lsn` is the number of the source's page. A `ParkedPage` is unrelated to those pages: it has consecutive events of one queue. A `Refusal` records why an event was rejected.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
